@@ -17,6 +17,8 @@ def test_an_incomplete_host_is_reported_and_passed_over(hosts):
     assert "lacks the package thumbnails" in said and "Asia/Tokyo instead of UTC" in said, said
     wait_settled([first, poor], "host-differs")
     assert "lacks the package thumbnails" in first.sh("! basic-agent handover --test 2>&1")
+    first.sh("basic-agent configure --yes --set deploy.update=/bin/true")
+    assert "repeat that test" in first.sh("! basic-agent deploy v2 2>&1")
     first.sh("basic-agent configure --yes --add app.dismiss=package:thumbnails")
     poor.sh("ln -sf /usr/share/zoneinfo/UTC /etc/localtime")
     wait(lambda: not findings(first, "host-differs"))

@@ -10,11 +10,21 @@ from functools import partial
 
 import pytest
 
-from apps.applications import Client
+from apps.applications import Client, install_unit
 from apps.groups import LIBRARIES, Django, install_site
 from harness.nodes import AGENT
-from harness.steps.systemd import PROXY, init, install_agent, set_up, wait_well
+from harness.steps.systemd import (
+    PROXY,
+    detect,
+    drop_in,
+    init,
+    install_agent,
+    kill,
+    set_up,
+    wait_well,
+)
 from harness.support import SCRIPTS, parallel, repeating, wait
+from mirror.servers import install_shop
 
 
 class DjangoReleases(Django):
@@ -158,3 +168,30 @@ def test_code_beside_data_a_supervisors_child_and_crashes_that_systemd_hides(boo
     assert "systemd" in said or "was restarted" in said, said
     machine.sh("echo '# a hotfix' >>/srv/shop/shop.py")
     assert "/srv/shop/shop.py" in machine.sh("basic-agent deploy v1 2>&1", code=1)
+
+
+def test_a_unit_that_outlives_its_agent_gets_the_version_that_it_has_missed(boot):
+    first, _, third = machines = boot(3)
+
+    def install(machine):
+        install_agent(machine)
+        install_shop(machine)
+        machine.write("/srv/update", '#!/bin/sh\necho "$1" >/srv/shop/current/VERSION\n')
+        machine.sh("chmod +x /srv/update; useradd -r prices; install -d -o prices /run/prices")
+        command = "sh -c 'cp VERSION /run/prices; exec sleep infinity'"
+        install_unit(machine, "prices", command, "/srv/shop/current")
+        drop_in(machine, "basic-agent", "Restart=no")
+
+    parallel(install, machines)
+    settings = "deploy.update=/srv/update deploy.user=root deploy.observe=1s"
+    settings += " services.prices.unit=prices.service services.prices.run_on=all"
+    flags = " ".join(f"--set {each}" for each in settings.split())
+    token = set_up(first, init(first, 8080, f"--database none --run-on all {flags}"))
+    for machine in machines[1:]:
+        set_up(machine, detect(machine, f"join {token}"))
+    wait(third.sh, "grep v1 /run/prices/VERSION")
+    kill(third, "basic-agent", "KILL")
+    wait(lambda: "failed" in first.sh("basic-agent members"))
+    first.sh("basic-agent deploy v2")
+    third.sh("systemctl start prices basic-agent")
+    wait(third.sh, "grep v2 /run/prices/VERSION")

@@ -328,6 +328,17 @@ impl Supervisor {
             .collect()
     }
 
+    /// Call it when the code or a file changes before the first launch. A unit that runs on all nodes outlives a killed agent,
+    /// or starts at boot, and that launch would leave it running with what it has loaded.
+    pub(crate) async fn stop_leftover_units(&self) {
+        if self.is_started() {
+            return;
+        }
+        for service in self.kept(false) {
+            service.stop_unit().await;
+        }
+    }
+
     /// Stops everything for good.
     pub(crate) async fn stop(&self) {
         let _drained = self.context.forwarded.drain().await;

@@ -181,16 +181,30 @@ fn merged(own: Vec<Finding>, own_id: &str, others: Vec<Reported>) -> Vec<Finding
         finding,
         reported_by: vec![own_id.to_owned()],
     }));
-    let wording = |it: &Finding| (it.kind.clone(), it.fact.clone(), it.cause.clone(), it.next.clone());
+    let wording = |it: &Finding| {
+        (
+            it.kind.clone(),
+            it.fact.clone(),
+            it.cause.clone(),
+            it.next.clone(),
+        )
+    };
     for other in others {
-        match all.iter_mut().find(|known| wording(&known.finding) == wording(&other.finding)) {
+        match all
+            .iter_mut()
+            .find(|known| wording(&known.finding) == wording(&other.finding))
+        {
             Some(known) => known.reported_by.extend(other.reported_by),
             None => all.push(other),
         }
     }
     let attribute = |mut it: Reported| {
         if it.reported_by != [own_id] {
-            let _ = write!(it.finding.fact, " (reported by {})", it.reported_by.join(", "));
+            let _ = write!(
+                it.finding.fact,
+                " (reported by {})",
+                it.reported_by.join(", ")
+            );
         }
         it.finding
     };
@@ -490,6 +504,22 @@ fn reported<T: Default + PartialEq>(section: &T) -> Option<&T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_finding_that_reads_the_same_on_several_nodes_is_shown_once() {
+        let finding = |fact| Finding::warning(basic_agent_api_types::exact::Kind::DiskFull, fact);
+        let of = |node: &str, fact| Reported {
+            finding: finding(fact),
+            reported_by: vec![node.to_owned()],
+        };
+        let all = merged(
+            vec![finding("a"), finding("b")],
+            "n1",
+            vec![of("n2", "a"), of("n3", "c")],
+        );
+        let facts = Vec::from_iter(all.iter().map(|it| it.fact.as_str()));
+        assert_eq!(facts, ["a (reported by n1, n2)", "b", "c (reported by n3)"]);
+    }
 
     #[test]
     fn a_server_is_shown_with_its_5xx_count() {

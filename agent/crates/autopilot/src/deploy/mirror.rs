@@ -41,6 +41,7 @@ impl Deployments {
         let apps = &self.parts.apps;
         let supervisor = apps.supervisor();
         if !supervisor.is_started() {
+            supervisor.stop_leftover_units().await;
             return writing.await;
         }
         let turn = rollouts

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use basic_agent_api_types::candidacy::ConditionKind;
 use basic_agent_api_types::candidacy::Rank;
 use basic_agent_api_types::jobs::WriterStatus;
 use basic_membership::Member;
@@ -167,12 +168,22 @@ impl Rollouts {
                 .filter(|_| verdict.rank == Rank::LastResort)
                 .map(|reason| reason.clause())
         };
+        // A new version can repair such a host only if its code is what differs.
+        let only = |counts| self.candidacy(node, counts).reason;
+        let failed_test = only(|kind| kind == ConditionKind::TestFailed)
+            .filter(|_| only(|kind| kind == ConditionKind::CodeDiffers).is_none())
+            .map(|reason| {
+                format!(
+                    "{}; repair it and repeat that test, or stop its agent",
+                    reason.clause()
+                )
+            });
         let is_used = member.weight() > 0 && !member.directive.drain;
         Seen::Up(Box::new(Report {
             fitness,
             services,
             obstacle: obstacle(|_| true),
-            lasting_obstacle: obstacle(|kind| !kind.makes_unhealthy()),
+            lasting_obstacle: obstacle(|kind| !kind.makes_unhealthy()).or(failed_test),
             is_in_rotation: apps.is_serving(node) || !is_used,
         }))
     }

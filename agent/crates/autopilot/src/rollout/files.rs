@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::ProcessState;
+use basic_agent_api_types::candidacy::Duty;
 use basic_agent_control::operations::Actor;
 use basic_agent_rollout::files::RestartFailure;
 use futures_util::FutureExt as _;
@@ -36,6 +37,7 @@ impl Rollouts {
     ) -> Result<(), RestartFailure> {
         let _entered = self.entries.clone();
         let Some(turn) = self.take_turn_after_update().await else {
+            self.parts.apps.supervisor().stop_leftover_units().await;
             return Ok(());
         };
         let context = self.context();
@@ -50,7 +52,10 @@ impl Rollouts {
             plan.trial_timeout =
                 (turn.cover == Cover::Held).then(|| self.parts.apps.supervisor().trial_timeout());
         }
-        let is_on_writer = plan.kind == Kind::File && plan.is_app_on_writer;
+        let is_on_writer = plan.is_app_on_writer;
+        // A change of the database's writer breaks the connections of the apps on all nodes too.
+        let depends_on_writer =
+            plan.kind == Kind::File && (is_on_writer || self.parts.writer.duty() == Duty::Database);
         let limit = plan.start_limit();
         let cover = turn.cover;
         let perform = |action| {
@@ -69,8 +74,8 @@ impl Rollouts {
             return Ok(());
         };
         Err(
-            if is_on_writer
-                && (self.await_handover().await
+            if depends_on_writer
+                && (is_on_writer && self.await_handover().await
                     || self.working_term().await != Some(before.status.failover.term))
             {
                 RestartFailure::Interrupted(cause)

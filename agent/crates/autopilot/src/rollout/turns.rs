@@ -250,7 +250,10 @@ impl Rollouts {
                 Some(_) => Presence::Absent,
             };
         }
-        if member.weight() == 0 || member.directive.drain || member.directive.failed {
+        // While `run_on` is being changed, a node that has the new value stands by, and no wait would make it serve.
+        let app = &member.metadata.app;
+        let stands_by = app.healthy && AppReason::waiting(app.reason.as_deref()).is_some();
+        if stands_by || member.weight() == 0 || member.directive.drain || member.directive.failed {
             return Presence::Absent;
         }
         let apps = &self.parts.apps;

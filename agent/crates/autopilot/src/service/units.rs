@@ -69,6 +69,16 @@ impl Service {
         self.context.launch.stop_timeout
     }
 
+    pub(crate) async fn stop_unit(&self) {
+        let Some(name) = self.unit() else { return };
+        match Unit::try_find(name).await {
+            Ok(unit) => unit.stop(self.stop_timeout().await).await,
+            Err(error) => {
+                warn!(%error, unit = name, "cannot stop a unit, which may run outdated code");
+            }
+        }
+    }
+
     /// Notices the launches that systemd makes by itself, or for an operator.
     pub(super) async fn follow_unit(&self) -> Infallible {
         if self.unit().is_none() || self.has_schedule {

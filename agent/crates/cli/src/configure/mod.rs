@@ -135,7 +135,7 @@ impl Configure {
                 Rollout::plan(&agent, Some(change.for_origin()), Some(change), output)?;
             // A proxy serves the connections that others pass through, but an unchanged web server cannot serve a proxy.
             if has_passthrough && mode == Mode::Proxy {
-                rollout.put_writer_first();
+                rollout.let_first_node_lead();
             }
             self.confirm(output)?;
             rollout.run(output)?;

@@ -1,7 +1,7 @@
 //! Has every node check a change, and performs the steps with which the rollout machine applies it or takes it back.
 //! The command does that and not an agent, because the agents may restart.
 //!
-//! The writer usually comes last, so that it hands over only once, and to a node that has the new settings.
+//! The writer comes last, so that it hands over only once, and to a node that has the new settings.
 
 use std::io;
 use std::net::SocketAddr;
@@ -51,6 +51,7 @@ pub(super) struct Rollout<'a> {
     turn: TurnRequest,
     /// Whether any running node lacks the change.
     has_work: bool,
+    first_leads: bool,
 }
 
 struct Cluster {
@@ -109,6 +110,7 @@ impl<'a> Rollout<'a> {
             nodes: Vec::new(),
             left_out: Vec::new(),
             has_work: false,
+            first_leads: false,
             connector,
             turn: TurnRequest::new(Purpose::Settings, COVER_MAX),
         };
@@ -162,8 +164,16 @@ impl<'a> Rollout<'a> {
     }
 
     /// For a change with which a node cannot use a writer that lacks it.
-    pub(super) fn put_writer_first(&mut self) {
-        self.nodes.reverse();
+    pub(super) fn let_first_node_lead(&mut self) {
+        let Some(roles) = &self.roles else { return };
+        if let Some(index) = self
+            .nodes
+            .iter()
+            .position(|node| roles.standbys.contains(&node.id))
+        {
+            self.nodes.swap(0, index);
+            self.first_leads = true;
+        }
     }
 
     pub(super) fn run(self, output: &mut Output) -> Result<(), CliError> {
@@ -173,7 +183,13 @@ impl<'a> Rollout<'a> {
             .as_ref()
             .map(|roles| roles.writer.clone())
             .filter(|writer| ids.contains(writer));
-        let mut sequence = Sequence::new(Kind::Settings { writer }, ids);
+        let mut sequence = Sequence::new(
+            Kind::Settings {
+                writer,
+                first_leads: self.first_leads,
+            },
+            ids,
+        );
         loop {
             match sequence.advance() {
                 Next::Show(line) => output.remark(shown(&line)),

@@ -474,6 +474,10 @@ impl Courier {
         self.reload(secret, is_new.then_some(observe)).await?;
         // A restart has watched a new version already.
         let is_watched = is_new && self.restart.is_some();
+        // A further probe would blame the file for whatever happens after its trial, such as a handover.
+        if is_watched && self.settings.signal.is_none() && self.settings.reload_url.is_none() {
+            return Ok(());
+        }
         let observe = if is_watched { Duration::ZERO } else { observe };
         // A node that has stopped being the writer has no app to probe.
         if self

@@ -16,7 +16,11 @@ pub enum Kind {
     /// New processes. It halts at the first node that fails.
     Restart,
     /// A change by `configure`. The `writer` gets its role back in the end.
-    Settings { writer: Option<String> },
+    /// With `first_leads`, the first node gets the role once it has the change, because it cannot use a writer that lacks it.
+    Settings {
+        writer: Option<String>,
+        first_leads: bool,
+    },
     /// The writer's role, for a test of each node.
     Test { writer: String },
 }
@@ -128,14 +132,13 @@ impl Plan {
                 .chain([Stage::Watch(self.observe)])
                 .collect(),
             Kind::Restart => on_each(Step::Activate).collect(),
-            Kind::Settings { writer } => {
+            Kind::Settings { first_leads, .. } => {
                 let changes = self.nodes.iter().flat_map(|node| {
-                    // A writer comes before other nodes only if those need a writer that has the change.
-                    let leads = writer.as_ref() == Some(node) && self.nodes.last() != Some(node);
-                    let returning = leads.then(|| self.return_role());
+                    let leads = *first_leads && self.nodes.first() == Some(node);
+                    let handover = leads.then(|| Stage::HandOver(node.clone()));
                     Self::change(node, Step::Install)
                         .into_iter()
-                        .chain(returning.into_iter().flatten())
+                        .chain(handover)
                 });
                 changes
                     .chain(on_each(Step::Commit).take(1))
@@ -164,6 +167,7 @@ impl Plan {
             // Until the standbys follow that writer again, the operator's next command could be refused.
             Kind::Settings {
                 writer: Some(writer),
+                ..
             } => {
                 let standbys = self.nodes.iter().cloned().map(Stage::AwaitStandby);
                 [Stage::ReturnRole(writer.clone())]

@@ -14,7 +14,10 @@ pub(super) fn any(world: &mut World) -> Kind {
     let writer = world.writer.map(|(host, _)| world.hosts[host].name.clone());
     match (world.rng.random_range(0..4), writer) {
         (0, Some(writer)) => Kind::Test { writer },
-        (1, writer) => Kind::Settings { writer },
+        (1, writer) => Kind::Settings {
+            writer,
+            first_leads: false,
+        },
         (2, _) => Kind::File,
         _ => Kind::Restart,
     }
@@ -85,7 +88,13 @@ fn a_change_of_the_settings_reaches_all_nodes_or_none() {
         if !succeeds {
             break_one(world);
         }
-        world.roll_out(0, &Kind::Settings { writer: None });
+        world.roll_out(
+            0,
+            &Kind::Settings {
+                writer: None,
+                first_leads: false,
+            },
+        );
         run_until(world, DURATION_MAX, is_settled);
         assert_eq!(
             world.coordinators[0].machine.record().error.is_none(),
