@@ -135,18 +135,19 @@ def brief_interruptions(site):
     seconds = {host.name: set() for host in site.hosts}
 
     def visit(host):
-        try:
-            headers = site.visitors.get(host, "/headers")
-        except (AssertionError, OSError):
-            seconds[host.name].add(time.strftime("%T"))
-        else:
-            assert STRANGER in headers
+        began = int(time.time())
+        with suppress(OSError):
+            reply = site.visitors.send(host, Request("/headers"), ALLOWANCE)
+            if reply.status == 200:
+                assert STRANGER in reply.text
+                return
+        seconds[host.name].update(range(began, int(time.time()) + 1))
 
     with repeating(*(partial(visit, host) for host in site.hosts)):
         yield
-    for name, failed in seconds.items():
-        print(f"requests to {name} failed in the seconds {sorted(failed)}")
-    assert max(map(len, seconds.values())) <= ALLOWANCE
+    failed = {name: len(own) for name, own in seconds.items()}
+    print(f"seconds with failed requests: {failed}")
+    assert max(failed.values()) <= ALLOWANCE
 
 
 def test_configure_moves_a_cluster_between_the_modes(site_behind):

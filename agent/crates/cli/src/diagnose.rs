@@ -101,6 +101,9 @@ fn save_snapshot(sources: &Sources, file: PathBuf, output: &mut Output) -> Resul
     let report =
         basic_agent_setup::plan::snapshot::Report::of_host(&Config::load(sources)?.settings())?;
     report.plan.iter().for_each(|line| output.remark(line));
+    if std::path::Path::new(service::CONFIG).exists() {
+        output.remark("note: that is the plan for a new set-up. This host is a node already, so a refusal above says nothing about its cluster");
+    }
     let json = serde_json::to_vec_pretty(&report).map_err(|it| Error::Other(Box::new(it)))?;
     let created = basic_os::paths::create_new(&file, 0o600);
     created

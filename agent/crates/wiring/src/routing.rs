@@ -93,7 +93,8 @@ pub async fn feed_placed(
                 admission = Admission::Refusing(Refusal::Returning);
             }
             if admission == Admission::Accepting && runs_no_app(member, run_on) {
-                admission = Admission::Refusing(Refusal::Unhealthy);
+                // An unhealthy node would be a last resort, beside this one while it drains.
+                admission = Admission::Refusing(Refusal::CatchingUp);
             }
             Some(Endpoint {
                 id: EndpointId::new(member.id.as_str()),

@@ -107,6 +107,7 @@ FAULTS = {
     "configure-in-place": _planned(operations.settings_in_place, pauses=0, writer_changes=0),
     "configure-wrong-health": _planned(operations.wrong_health_url, pauses=0, writer_changes=0),
     "configure-restart": _planned(operations.settings_with_restart, pauses=4, writer_changes=4),
+    "configure-run-on": _planned(operations.other_placement, pauses=4, writer_changes=4),
     "restart-rolling": _planned(operations.rolling_restart, pauses=1, writer_changes=0),
     "config-rollback": _planned(operations.new_secret, pauses=2, writer_changes=0),
     # Either of these two may have to deploy a first version.

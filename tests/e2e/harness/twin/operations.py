@@ -4,6 +4,7 @@ Where a plain server's operator would restart the app, the twin does so too.
 """
 
 import json
+import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -82,6 +83,15 @@ def settings_with_restart(scene: Scene) -> Iterator[None]:
     configure("--set api.watches_max=777")
     yield
     configure("--unset api.watches_max")
+
+
+@contextmanager
+def other_placement(scene: Scene) -> Iterator[None]:
+    settings = tomllib.loads(scene.writer.sh("cat /etc/basic-agent/basic-agent.toml"))
+    before = settings["app"].get("run_on", "all")
+    _run(scene, f"configure --set app.run_on={'writer' if before == 'all' else 'all'}")
+    yield
+    _run(scene, f"configure --set app.run_on={before}")
 
 
 @contextmanager

@@ -16,7 +16,7 @@ use basic_agent_config::WITNESS_LABEL;
 use basic_agent_control::os::addresses;
 use basic_agent_inspect::site::rules::{self, LISTENER_PORT};
 use basic_balancer::probe::{AppHealth, AppState};
-use basic_membership::{Member, MemberState};
+use basic_membership::{AnnouncedState, Member, MemberState};
 use basic_os::program::Program;
 use futures_util::future::{OptionFuture, join_all};
 use tokio::net::TcpStream;
@@ -102,6 +102,10 @@ impl Forwarder {
             .from
             .ok_or_else(|| refusal("the peer has not sent the client's address"))?;
         if self.public.ports.contains(&client.port) {
+            // systemd keeps the port of a stopping agent open, and the stop would wait for a connection in its queue.
+            if self.parts.cluster.metadata().announced != AnnouncedState::Active {
+                return Err(refusal("its proxy is starting or stopping"));
+            }
             return self.clients.connect_to_proxy(from, client.port).await;
         }
         let server = match self.ports.iter().find(|(own, _)| own.port == client.port) {
