@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::codec;
 use crate::entry::Key;
+use crate::hold::Follower;
 use crate::index::Cursor;
 use crate::report::ProblemKind;
 use crate::root::require_space;
@@ -26,7 +27,7 @@ const BUSY_MAX: usize = 1024;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Reserves paths, so that two sessions do not fetch the same content. The claim of a silent peer's session does not
-/// count.
+/// count. Neither does a slow peer's against a quick one, whose own files would wait behind it.
 struct Claim<'a> {
     tree: &'a Tree,
     peer: &'a str,
@@ -178,16 +179,19 @@ impl<'a> Claim<'a> {
         let mut changes = tree.fetching.subscribe();
         let mut is_claimed = false;
         while !is_claimed {
-            let silent = {
-                let progress = tree.progress.borrow();
-                let silent = progress.followers.iter().filter(|(_, it)| it.is_silent);
-                Vec::from_iter(silent.map(|(node, _)| node.clone()))
+            let overruled = {
+                let followers = &tree.progress.borrow().followers;
+                let is_quick = !followers.get(peer).is_some_and(Follower::is_slow);
+                let overruled = followers
+                    .iter()
+                    .filter(|(_, it)| it.is_silent || is_quick && it.is_slow());
+                Vec::from_iter(overruled.map(|(node, _)| node.clone()))
             };
             tree.fetching.send_if_modified(|fetching| {
                 is_claimed = keys.iter().all(|key| {
                     fetching
                         .get(key)
-                        .is_none_or(|holder| silent.contains(holder))
+                        .is_none_or(|holder| overruled.contains(holder))
                 });
                 if is_claimed {
                     fetching.extend(keys.iter().map(|key| (key.clone(), peer.to_owned())));

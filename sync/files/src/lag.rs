@@ -46,12 +46,7 @@ impl CopyWait {
         if waited >= tree.lag_max {
             tree.stop_awaiting(self.position);
         } else if waited >= PROBATION_WAIT_MIN.max(tree.lag_max / PROBATION_DIVISOR) {
-            let has_lagged = |follower: &Follower| {
-                follower
-                    .lagged
-                    .is_some_and(|time| time.elapsed() < PROBATION)
-            };
-            tree.stop_awaiting_if(self.position, has_lagged);
+            tree.stop_awaiting_if(self.position, Follower::is_slow);
         }
     }
 
@@ -63,6 +58,13 @@ impl CopyWait {
             .peekable();
         standbys.peek().is_none()
             || standbys.any(|(node, _)| progress.has_copy(node, self.position, self.since))
+    }
+}
+
+impl Follower {
+    /// Whether it has lagged lately.
+    pub(crate) fn is_slow(&self) -> bool {
+        self.lagged.is_some_and(|time| time.elapsed() < PROBATION)
     }
 }
 
@@ -91,6 +93,8 @@ impl Tree {
             has_changed
         });
         self.lag_changed.notify_one();
+        // The sessions that wait for a claim check it again.
+        self.fetching.send_modify(|_| {});
     }
 }
 

@@ -268,6 +268,7 @@ fn inform(
         is_second_choice: verdict.rank == Rank::SecondChoice,
         is_out_of_rotation: candidacy(&own, Duty::Rows).rank < Rank::Fit,
         is_impaired: duty == Duty::Database && own.iter().any(NodeCondition::impairs_requests),
+        is_lossy: has(&own, ConditionKind::PacketLoss),
         lacks_storage: has(&own, ConditionKind::FilesNotStored),
         is_unwritable: has(&own, ConditionKind::FilesUnwritable),
         lagging: directories

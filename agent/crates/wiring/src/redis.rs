@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
+use basic_agent_api_types::candidacy::ConditionKind;
 use basic_agent_api_types::candidacy::{Duty, Rank};
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::exact::{Finding, Kind};
@@ -113,6 +114,7 @@ impl RedisNode {
         let task = async move {
             let set_members = || {
                 let is_drained = conditions.candidacy(Duty::Redis).rank < Rank::Fit;
+                redis.set_lossy(conditions.has(ConditionKind::PacketLoss));
                 redis.set_members(database::others(&cluster, &records), is_drained);
             };
             let serving = stores::serve("Redis for peers", incoming, |peer, stream| {

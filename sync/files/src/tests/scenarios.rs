@@ -489,3 +489,17 @@ async fn a_slow_node_delays_no_response_and_lags_until_it_has_the_files() {
     until("the lag ends", || cluster.node(0).lagging().is_empty()).await;
     assert_eq!(cluster.read(2, "photo").as_deref(), Some("photo"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transfer_from_a_slow_node_does_not_hold_up_the_same_file_from_a_quick_one() {
+    let cluster = Cluster::start_with(2, |_| {}).await;
+    let tree = cluster.node(1).0.trees[0].clone();
+    tree.fetching
+        .send_modify(|claims| drop(claims.insert(b"video".to_vec(), "slow".to_owned())));
+    tree.progress.send_modify(|progress| {
+        let slow = progress.followers.entry("slow".to_owned()).or_default();
+        slow.lagged = Some(std::time::Instant::now());
+    });
+    let outcome = timeout(TIMEOUT / 3, cluster.upload(0, "video", "video")).await;
+    assert_eq!(outcome, Ok(Outcome::Replicated));
+}

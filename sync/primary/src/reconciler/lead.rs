@@ -28,6 +28,8 @@ const QUIET: Duration = Duration::from_millis(120);
 const QUIET_MAX: Duration = Duration::from_millis(360);
 /// How long a handover waits for the transactions that were open when it began, and the requests of an app that runs on the writer.
 const TRANSACTIONS_MAX: Duration = Duration::from_secs(5);
+/// The same on a host that loses packets. Other nodes' transactions would not finish, and all visitors wait meanwhile.
+const LOSSY_TRANSACTIONS_MAX: Duration = Duration::from_millis(500);
 /// How long a handover keeps the server open for the writer's processes to stop. With the other waits, that is less than
 /// the 30 s after which the election moves the role in any case.
 const PROCESSES_MAX: Duration = Duration::from_secs(20);
@@ -367,7 +369,12 @@ impl Reconciler {
     async fn finish_work(&self, connection: &ReconnectingSession) {
         let primary = &self.primary;
         let began = Instant::now();
-        let _ = timeout(TRANSACTIONS_MAX, primary.until(View::have_requests_ended)).await;
+        let limit = if primary.view().host.is_lossy {
+            LOSSY_TRANSACTIONS_MAX
+        } else {
+            TRANSACTIONS_MAX
+        };
+        let _ = timeout(limit, primary.until(View::have_requests_ended)).await;
         let waited = began.elapsed();
         primary.update(|view| view.local.processes = Processes::Stopping);
         let stopping = primary.until(|view| !view.app_runs);
@@ -383,7 +390,7 @@ impl Reconciler {
             primary.until(is_closed).await;
             self.await_transactions(connection).await
         };
-        let _ = timeout(TRANSACTIONS_MAX.saturating_sub(waited), finishing).await;
+        let _ = timeout(limit.saturating_sub(waited), finishing).await;
     }
 
     async fn await_transactions(&self, connection: &ReconnectingSession) -> Result<()> {

@@ -14,6 +14,8 @@ const DRAIN_MIN: Duration = Duration::from_millis(200);
 const SENDING_MAX: Duration = Duration::from_secs(5);
 /// ... and how long the whole drain may take. The connections that remain are closed.
 const DRAIN_MAX: Duration = Duration::from_secs(7);
+/// The same if the writer loses packets. The commands would not finish, and all new ones wait meanwhile.
+const LOSSY_DRAIN_MAX: Duration = Duration::from_millis(500);
 /// How long commands wait for the listeners to reach the new writer.
 const RESUMPTION_MAX: Duration = Duration::from_secs(3);
 
@@ -139,8 +141,9 @@ impl View {
             Some(Resumption::Until(until)) => until,
             _ => return,
         };
-        let has_resumed =
-            |node: &Status| is_same_term(node.version, self.term) && !node.is_resuming;
+        let has_resumed = |node: &Status| {
+            node.is_lossy || is_same_term(node.version, self.term) && !node.is_resuming
+        };
         let is_over = now >= until || self.participants().all(has_resumed);
         self.handover.resumption = (!is_over).then_some(Resumption::Until(until));
     }
@@ -154,9 +157,15 @@ impl View {
             .and_then(|it| self.status(&it.successor()?.name));
         let has_passed_profile = self.local.is_profile_final
             && successor.is_some_and(|it| it.profile == self.local.adopted);
-        let has_work = handover.has(Role::Sending)
-            || handover.has(Role::Listening)
-            || is_leading && !has_passed_profile;
+        let writer = self.record().and_then(|it| self.status(&it.writer.name));
+        let limit = if writer.is_some_and(|it| it.is_lossy) {
+            LOSSY_DRAIN_MAX
+        } else {
+            DRAIN_MAX
+        };
+        let has_clients = handover.has(Role::Sending) || handover.has(Role::Listening);
+        let has_work =
+            has_clients && handover.is_younger(limit, now) || is_leading && !has_passed_profile;
         is_leading && handover.is_younger(DRAIN_MIN, now)
             || has_work && self.moves_clients() && handover.is_younger(DRAIN_MAX, now)
     }

@@ -205,6 +205,12 @@ impl Redis {
         self.0.threads.next_runtime()
     }
 
+    /// Sets whether this node loses many packets to the others.
+    #[doc(hidden)]
+    pub fn set_lossy(&self, is_lossy: bool) {
+        self.update(|view| view.is_lossy = is_lossy);
+    }
+
     /// Updates the other nodes that are not witnesses, and whether this one is drained.
     pub fn set_members(&self, others: BTreeMap<String, Member>, is_drained: bool) {
         let members = has_left(&others);

@@ -26,6 +26,9 @@ pub(super) struct Status {
     /// The server has the data of the current term, and is connected to the writer's server.
     pub(super) is_streaming: bool,
     pub(super) is_drained: bool,
+    /// The node loses many packets to the others.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_lossy: bool,
     pub(super) is_full: bool,
     pub(super) leaving: bool,
     pub(super) busy: bool,

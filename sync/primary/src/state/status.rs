@@ -88,6 +88,9 @@ pub struct HostReport {
     pub is_out_of_rotation: bool,
     /// Its app passes its health check, but would serve visitors badly.
     pub is_impaired: bool,
+    /// It loses many packets to the other nodes.
+    #[serde(skip)]
+    pub is_lossy: bool,
     /// The other nodes that lack files of this one, and that its responses do not wait for.
     pub lagging: std::collections::BTreeSet<String>,
 }
