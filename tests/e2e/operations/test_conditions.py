@@ -87,6 +87,21 @@ def test_the_writer_moves_only_if_another_host_may_do_better(site):
     assert "n1 cannot become the writer: an operator has drained it" in refusal
 
 
+def test_a_symptom_that_was_shared_does_not_excuse_a_later_time_as_the_writer(site):
+    first = site[0]
+    switch(site, "broken", True)
+    wait(lambda: "shared-symptom" in conditions(first))
+    switch(site, "broken", False)
+    wait_no_findings(first.api)
+    [tried] = [node for node in site if node.name == record(first)["writer"]]
+    first.cli(f"handover {first.name}")
+    wait(lambda: tried.name in record(first)["failover"]["standbys"])
+    wait(lambda: request(first.proxy, "/page").expect(200).node == first.name)
+    switch([tried], "broken", True)
+    first.cli(f"handover {tried.name}")
+    wait(lambda: request(first.proxy, "/page").expect(200).node != tried.name)
+
+
 def test_a_writer_that_shows_its_installer_is_replaced(site):
     first, _, third = site
     wait(knows_front_page, first)

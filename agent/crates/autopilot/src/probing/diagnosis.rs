@@ -48,6 +48,8 @@ pub(crate) struct Diagnosis {
     failure: Option<Failure>,
     /// The symptom that belongs to no host, and when it was last seen. It outlasts a recovery, since it may come and go.
     shared: Option<(Symptom, Instant)>,
+    /// If the symptom is shared only because the app has started on none of the other nodes, their number.
+    tried: Option<usize>,
 }
 
 /// What is known about the current failure.
@@ -84,11 +86,23 @@ impl Diagnosis {
         if evidence.has_lock_wait == Some(true) {
             failure.last_lock_wait = Some(now);
         }
+        // The node that has come back may be the one on which the app works.
+        if self
+            .tried
+            .take_if(|tried| evidence.others.len() > *tried)
+            .is_some()
+        {
+            self.shared = None;
+            failure.followed = None;
+        }
         let was_shared = self.shared.is_some_and(|(symptom, seen)| {
             symptom == evidence.symptom && now < seen + FAILURE_MEMORY
         });
         if evidence.has_followed_writer() {
             failure.followed = Some(evidence.symptom);
+            let mut conditions = evidence.others.iter().flatten();
+            let has_served = conditions.any(|other| other.kind == ConditionKind::AppFailedHere);
+            self.tried = (!has_served).then_some(evidence.others.len());
         }
         if failure.spares_visitors(evidence) {
             Blame::Check
@@ -245,6 +259,23 @@ mod tests {
         let mut judge = |evidence| diagnosis.judge(&evidence, BUSY, Instant::now());
         assert_eq!(judge(starting), Blame::Everywhere);
         assert_eq!(judge(evidence(|_| {})), Blame::Everywhere);
+    }
+
+    #[test]
+    fn a_returning_node_is_tried_if_the_app_has_started_on_no_other() {
+        let failed = NodeCondition::new(ConditionKind::AppCannotStart, "")
+            .with_symptom(Some(Symptom::Unavailable));
+        let mut diagnosis = Diagnosis::default();
+        let mut judge = |others| {
+            diagnosis.judge(
+                &evidence(|found| found.others = others),
+                BUSY,
+                Instant::now(),
+            )
+        };
+        assert_eq!(judge(vec![vec![failed]]), Blame::Everywhere);
+        assert_eq!(judge(vec![vec![]]), Blame::Everywhere);
+        assert_eq!(judge(vec![vec![], vec![]]), Blame::Host);
     }
 
     /// Runs the life cycles, the diagnosis and the candidacy of `size` nodes for an hour, and returns the writers in

@@ -22,16 +22,20 @@ impl Supervisor {
     pub(super) async fn examine_failures(&self) {
         let mut diagnosis = Diagnosis::default();
         loop {
-            self.until_troubled(true).await;
+            let mut changed = self.context.changed.subscribe();
+            while self.trouble().is_none() {
+                // What was concluded in one time as the writer says nothing about the next.
+                if self.app().phase() == Phase::Stopped {
+                    diagnosis = Diagnosis::default();
+                }
+                let _ = changed.changed().await;
+            }
             tokio::select! {
                 biased;
-                () = self.until_troubled(false) => {}
+                () = self.until_untroubled() => {}
                 () = self.examine(&mut diagnosis) => {}
             }
             diagnosis.end();
-            if self.app().phase() == Phase::Stopped {
-                diagnosis = Diagnosis::default();
-            }
             self.put_down_to(Blame::Undecided);
         }
     }
@@ -62,9 +66,9 @@ impl Supervisor {
         troubled.min_by_key(|(service, _)| service.phase() != Phase::Failing)
     }
 
-    async fn until_troubled(&self, is_troubled: bool) {
+    async fn until_untroubled(&self) {
         let mut changed = self.context.changed.subscribe();
-        while self.trouble().is_some() != is_troubled {
+        while self.trouble().is_some() {
             let _ = changed.changed().await;
         }
     }
