@@ -14,7 +14,7 @@ const DRAIN_MIN: Duration = Duration::from_millis(200);
 const SENDING_MAX: Duration = Duration::from_secs(5);
 /// ... and how long the whole drain may take. The connections that remain are closed.
 const DRAIN_MAX: Duration = Duration::from_secs(7);
-/// The same if the writer loses packets. The commands would not finish, and all new ones wait meanwhile.
+/// This replaces both if the writer loses packets. The commands would not finish, and all new ones wait meanwhile.
 const LOSSY_DRAIN_MAX: Duration = Duration::from_millis(500);
 /// How long commands wait for the listeners to reach the new writer.
 const RESUMPTION_MAX: Duration = Duration::from_secs(3);
@@ -49,6 +49,7 @@ pub(super) struct Handover {
     /// The number of connections in each role.
     connections: [usize; 3],
     draining_since: Option<Instant>,
+    is_writer_lossy: bool,
     resumption: Option<Resumption>,
 }
 
@@ -84,7 +85,18 @@ impl Handover {
 
     /// Whether this node keeps the others from [`Stage::Quiet`].
     pub(super) fn is_sending(&self, now: Instant) -> bool {
-        self.has(Role::Sending) && self.is_younger(SENDING_MAX, now)
+        self.has(Role::Sending) && self.awaits_clients(SENDING_MAX, now)
+    }
+
+    fn awaits_clients(&self, usual: Duration, now: Instant) -> bool {
+        self.is_younger(
+            if self.is_writer_lossy {
+                LOSSY_DRAIN_MAX
+            } else {
+                usual
+            },
+            now,
+        )
     }
 
     fn is_younger(&self, age: Duration, now: Instant) -> bool {
@@ -125,10 +137,14 @@ impl View {
         let draining = self.record().filter(|it| it.successor().is_some());
         let Some(record) = draining else {
             self.handover.draining_since = None;
+            self.handover.is_writer_lossy = false;
             self.local.is_profile_final = false;
             return;
         };
-        let is_stalled = (self.status(&record.writer.name)).is_some_and(|it| it.is_stalled);
+        let writer = self.status(&record.writer.name);
+        let is_stalled = writer.is_some_and(|it| it.is_stalled);
+        // A lossy writer's status is missing at times.
+        self.handover.is_writer_lossy |= writer.is_some_and(|it| it.is_lossy);
         if is_stalled || self.handover.draining_since.is_none() {
             self.handover.draining_since = Some(now);
         }
@@ -157,15 +173,9 @@ impl View {
             .and_then(|it| self.status(&it.successor()?.name));
         let has_passed_profile = self.local.is_profile_final
             && successor.is_some_and(|it| it.profile == self.local.adopted);
-        let writer = self.record().and_then(|it| self.status(&it.writer.name));
-        let limit = if writer.is_some_and(|it| it.is_lossy) {
-            LOSSY_DRAIN_MAX
-        } else {
-            DRAIN_MAX
-        };
         let has_clients = handover.has(Role::Sending) || handover.has(Role::Listening);
-        let has_work =
-            has_clients && handover.is_younger(limit, now) || is_leading && !has_passed_profile;
+        let has_work = has_clients && handover.awaits_clients(DRAIN_MAX, now)
+            || is_leading && !has_passed_profile;
         is_leading && handover.is_younger(DRAIN_MIN, now)
             || has_work && self.moves_clients() && handover.is_younger(DRAIN_MAX, now)
     }
