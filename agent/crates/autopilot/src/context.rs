@@ -173,6 +173,11 @@ impl Context {
             .unwrap_or(at_start)
     }
 
+    /// Whether the site's ports lead through the agent to a web server.
+    pub(crate) fn has_web_server(&self) -> bool {
+        self.reloaded(|settings| settings.public.web_server().is_some()) == Some(true)
+    }
+
     pub(crate) fn trial_timeout(&self) -> Option<Duration> {
         self.reloaded(|settings| settings.trial_timeout)
             .unwrap_or(self.surroundings.get()?.trial_timeout)

@@ -147,6 +147,7 @@ pub(crate) fn of_writer(
     let is_shared = |part: &Part<'_>| blame == Blame::Everywhere && part.life.trouble().is_some();
     let delay = |part: &Part<'_>| match part.life.phase() {
         Phase::Stopped if part.service.is_none() => Some("standing by"),
+        Phase::Starting if part.life.is_overdue() => None,
         Phase::Starting
             if failure.is_none() && !part.life.checks.has_responded && !is_shared(part) =>
         {

@@ -24,6 +24,8 @@ const EXITS_MAX: u32 = 3;
 pub(crate) const FAILURE_MEMORY: Duration = Duration::from_secs(600);
 /// A starting app whose front page is diverted in this many checks in a row has started, and is not the site.
 const DIVERSIONS_MAX: u32 = 10;
+/// A restart that the agent has not ordered is overdue after this long, or after twice the last start's duration.
+const OVERDUE_MIN: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Debug)]
 pub(crate) struct LifeCycle {
@@ -40,6 +42,8 @@ pub(crate) struct LifeCycle {
     begun: Option<Instant>,
     /// How long it then took to become ready.
     start_duration: Option<Duration>,
+    /// See [`Self::note_overdue`].
+    is_overdue: bool,
     exits: u32,
     /// How the last process ended, until another is ready.
     exit: Option<String>,
@@ -114,6 +118,7 @@ impl LifeCycle {
             ready_since: None,
             begun: None,
             start_duration: None,
+            is_overdue: false,
             exits: 0,
             exit: None,
             checks: Checks::default(),
@@ -404,11 +409,30 @@ impl LifeCycle {
         }
     }
 
+    /// Gives up holding visitors for a restart by hand or by systemd that takes unusually long. A web server in front
+    /// would serve its files and its other sites meanwhile. The app keeps its time to start, since it may be migrating
+    /// its data. Returns whether that is new.
+    pub(crate) fn note_overdue(&mut self, now: Instant) -> bool {
+        let usual = self.start_duration.unwrap_or_default();
+        let limit = OVERDUE_MIN.max(usual * 2);
+        let is_late = self
+            .starting_since()
+            .is_some_and(|since| now >= since + limit);
+        let is_new = is_late && !self.is_on_trial() && !self.is_overdue;
+        self.is_overdue |= is_new;
+        is_new
+    }
+
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.is_overdue
+    }
+
     fn become_ready(&mut self, now: Instant) {
         if let Some(begun) = self.begun.take() {
             self.start_duration = Some(now - begun);
         }
         self.stage = Stage::Ready;
+        self.is_overdue = false;
         self.ready_since.get_or_insert(now);
         self.record = self.record.max(Record::Ready);
         self.exit = None;
@@ -430,6 +454,22 @@ pub(crate) mod tests {
             message: format!("status {status}"),
             ..Fault::rejected(&crate::probing::tests::head(status, &[]))
         }
+    }
+
+    #[test]
+    fn only_a_restart_that_the_agent_has_not_ordered_becomes_overdue() {
+        let began = Instant::now();
+        let at = |seconds| began + Duration::from_secs(seconds);
+        let mut life = launched(true, began);
+        assert!(!life.note_overdue(at(9)));
+        life.pass(at(10), Duration::ZERO, 1);
+        life.lose(at(100));
+        life.launch(at(100));
+        assert!(!life.note_overdue(at(119)));
+        assert!(life.note_overdue(at(120)));
+        assert_eq!(life.phase(), Phase::Starting);
+        life.pass(at(121), Duration::ZERO, 1);
+        assert!(!life.is_overdue());
     }
 
     pub(crate) fn launched(is_checked: bool, now: Instant) -> LifeCycle {

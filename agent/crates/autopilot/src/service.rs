@@ -449,10 +449,14 @@ impl Service {
 
     pub(crate) fn tick(&self, now: Instant) {
         let limit = self.context.start_timeout();
+        let may_release = self.state.borrow().life.starting_since().is_some()
+            && self.is_app()
+            && self.is_on_writer()
+            && self.context.has_web_server();
         let has_changed = self.state.send_if_modified(|state| {
             let before = state.life.phase();
             state.life.tick(now, limit);
-            state.life.phase() != before
+            may_release && state.life.note_overdue(now) || state.life.phase() != before
         });
         if has_changed {
             self.context.changed.send_replace(());

@@ -132,6 +132,9 @@ impl Service {
                 .is_some_and(|since| since.elapsed() >= OUTAGE_MIN);
         let reason = match (life.phase(), visits.last.map(|(outcome, _)| outcome)) {
             (Phase::Stopped, _) => return None,
+            (Phase::Starting, _) if life.is_overdue() && !life.checks.has_responded => {
+                "it has not come back from a restart".to_owned()
+            }
             (Phase::Starting, _)
                 if !life.checks.has_responded
                     && life.starting_since()?.elapsed() < START_OUTAGE_MIN =>
