@@ -457,6 +457,13 @@ impl Proofs {
     }
 }
 
+/// Whether a member's last test has failed.
+pub(crate) fn has_failed(records: &Records, member: &Member) -> Result<bool, RecordError> {
+    let record = records.get::<Record>(TABLE, member.id.as_str())?;
+    let proof = record.and_then(|record| record.about(member.metadata.joined));
+    Ok(proof.is_some_and(|proof| !proof.causes.is_empty()))
+}
+
 impl Monitored for Proofs {
     fn exact_findings(&self) -> Vec<Finding> {
         let failed = self.own_proof().filter(|it| !it.causes.is_empty());

@@ -169,15 +169,15 @@ impl Rollouts {
                 .map(|reason| reason.clause())
         };
         // A new version can repair such a host only if its code is what differs.
-        let only = |counts| self.candidacy(node, counts).reason;
-        let failed_test = only(|kind| kind == ConditionKind::TestFailed)
-            .filter(|_| only(|kind| kind == ConditionKind::CodeDiffers).is_none())
-            .map(|reason| {
-                format!(
-                    "{}; repair it and repeat that test, or stop its agent",
-                    reason.clause()
-                )
-            });
+        let other_code = self.candidacy(node, |kind| kind == ConditionKind::CodeDiffers);
+        // The node's condition does not tell, because it reports none during a deployment or as the only standby.
+        let Ok(has_failed) = crate::proof::has_failed(&self.parts.records, &member) else {
+            return Seen::Silent;
+        };
+        let is_writer = self.parts.writer.status().status.report.writer.as_deref() == Some(node);
+        let failed_test = (has_failed && !is_writer && other_code.reason.is_none()).then(|| {
+            "it has failed `basic-agent handover --test`; repair it and repeat that test, or stop its agent".to_owned()
+        });
         let is_used = member.weight() > 0 && !member.directive.drain;
         Seen::Up(Box::new(Report {
             fitness,
