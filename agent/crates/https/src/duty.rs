@@ -41,6 +41,8 @@ const CLOCK_MARGIN_MS: u64 = 60_000;
 const ORDER_MAX: Duration = Duration::from_secs(300);
 /// How long a node that cannot write leaves the orders to others.
 const WRITE_BACKOFF: Duration = Duration::from_secs(60);
+/// Without a domain, the store is read on its own signal. This repeats a read that has failed.
+const UNUSED_RELOAD_INTERVAL: Duration = Duration::from_secs(300);
 
 /// This node's part in obtaining and serving the certificates.
 pub struct Acme {
@@ -157,7 +159,12 @@ impl Acme {
         loop {
             self.load();
             // The key that decrypts a certificate is in another table, and may arrive later.
-            let _ = pace::until_tick(CALL_TIMEOUT, changes.changed()).await;
+            let limit = if self.domains().is_empty() {
+                UNUSED_RELOAD_INTERVAL
+            } else {
+                CALL_TIMEOUT
+            };
+            let _ = pace::until_tick(limit, changes.changed()).await;
         }
     }
 
