@@ -33,7 +33,7 @@ def page(request):
     if "add" in request.GET:
         cursor.execute("insert into notes values ()")
     if "mail" in request.GET:
-        subprocess.run(["/usr/sbin/sendmail", "root"], input=b"new password", check=True)
+        subprocess.run(["/usr/sbin/sendmail", "support"], input=b"new password", check=True)
     cursor.execute("select count(*) from notes")
     return HttpResponse(f"v1 {greeting.TEXT} {cursor.fetchone()[0]}")
 urlpatterns = [path("", page)]
@@ -63,6 +63,8 @@ DAILY_WORK = """git clone -q /srv/notes/app /run/release; cd /run/release
     git -C /srv/notes/app pull -q /run/release
     sed -i s/hello/welcome/ /srv/notes/venv/lib/*/site-packages/greeting.py
     sed -i '2a location /about { return 200 about; }' /etc/nginx/sites-available/default
+    mkdir /var/log/nginx/notes
+    echo 'access_log /var/log/nginx/notes/all.log;' >/etc/nginx/conf.d/log.conf
     systemctl reload nginx
     sed -i s/pw1/pw2/ /etc/uwsgi/apps-enabled/notes.ini
     mariadb -e "alter user notes@localhost identified by 'pw2'"; systemctl restart uwsgi"""
@@ -76,6 +78,8 @@ def install_notes(host):
         host.write(path, text)
     host.sh("""cd /srv/notes/app; git init -q; git add .
         git -c user.name=a -c user.email=a commit -qm v1
+        echo localhost >/etc/mailname; postconf myorigin=/etc/mailname
+        echo 'support: root' >>/etc/aliases; newaliases
         mariadb-install-db --user=mysql --skip-test-db; systemctl enable --now mariadb postfix
         mariadb -e "create database notes; create table notes.notes (id serial primary key);
             grant all on notes.* to notes@localhost identified by 'pw1'"
@@ -102,7 +106,7 @@ def test_django_under_uwsgi_ends_like_its_twin(hosts):
     writer = wait_writer([second, third], "uwsgi")
     for host in twin, writer:
         assert [wait(get, host, path) for path in ("/?mail", "/about")] == ["v2 welcome 2", "about"]
-        wait(host.sh, "grep -r 'new password' /var/mail")
+        wait(host.sh, "grep 'new password' /var/mail/root")
     settings = "/etc/uwsgi /etc/nginx"
     assert files(writer, settings) == files(twin, settings)
 

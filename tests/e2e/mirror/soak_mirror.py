@@ -87,7 +87,7 @@ def test_neither_a_power_cut_nor_a_broken_release_spoils_a_standby(cluster):
     wait_page(writer, "v1 first")
     wait(lambda: "shop.py (changed)" in findings(writer, "mirror-diverged"))
     holds(lambda: first.sh("grep broken /srv/shop/current/shop.py"), 2)
-    writer.sh("basic-agent mirror --yes")
+    first.sh("basic-agent mirror --rollback --yes; test -e /srv/shop/many")
     wait_equal(cluster, TREES)
 
 

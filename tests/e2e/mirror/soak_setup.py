@@ -12,11 +12,22 @@ from mirror.servers import (
     get,
     install_gallery,
     install_local_package,
+    install_shop,
     install_shop_with_servers,
     setup,
     wait_equal,
     wait_settled,
 )
+
+# Caddy rejects this file unless the variable is set.
+CADDYFILE = """{
+    email {$NAME}
+}
+:80 {
+    header Greeting {$NAME}
+    reverse_proxy 127.0.0.1:8080
+}
+"""
 
 
 def test_an_empty_host_becomes_the_server(hosts):
@@ -130,3 +141,108 @@ def test_a_standby_site_follows_the_code_and_the_settings(hosts):
     site.shut_down()
     site.boot()
     assert wait(get, site, "/orders") == "42"
+
+
+def test_a_pool_of_php_gets_its_account_or_stays_on_the_writer(hosts):
+    first, second = hosts(2)
+    install_shop(first)
+    apt(first, "install php-fpm")
+
+    def add_pool(name):
+        first.sh(f"useradd -r {name}")
+        pool = f"[{name}]\nuser={name}\nlisten=/run/php/{name}\npm=static\npm.max_children=1\n"
+        first.write(f"/etc/php/8.4/fpm/pool.d/{name}.conf", pool)
+
+    add_pool("blog")
+    token = set_up(first, setup(first, "--app http://127.0.0.1:8080 --database none"))
+    set_up(second, setup(second, token))
+    second.sh("id blog")
+    add_pool("wiki")
+    wait(lambda: "user 'wiki'" in findings(first, "mirror-failed"))
+    second.sh("php-fpm8.4 --test; useradd -r wiki")
+    first.sh("touch /srv/shop/again")
+    wait_equal([first, second], "/etc/php")
+
+
+def test_an_interrupted_set_up_resumes_and_follows_caddy_and_a_renewal(hosts):
+    first, second = cluster = hosts(2)
+    install_shop(first)
+    apt(first, "install caddy")
+
+    def configure_caddy(name):
+        variables = f"[Service]\nEnvironment={name}={name.lower()}\n"
+        first.write("/etc/systemd/system/caddy.service.d/own.conf", variables)
+        first.write("/etc/caddy/Caddyfile", CADDYFILE.replace("NAME", name))
+        first.sh("systemctl daemon-reload; systemctl restart caddy")
+        wait(get, first, "/")
+
+    configure_caddy("HELLO")
+    first.write("/etc/letsencrypt/renewal/shop.conf", "dns_own_credentials = /etc/dns-token.ini\n")
+    first.sh("umask 077; echo first >/etc/dns-token.ini")
+    token = set_up(first, setup(first, "--database none --directory /etc/letsencrypt"))
+
+    second.sh(f"systemd-run --unit interrupted {setup(second, token)}")
+    wait(second.sh, "test -e /usr/sbin/policy-rc.d")
+    second.sh("systemctl kill --signal KILL interrupted")
+    set_up(second, setup(second, token))
+    second.sh("test ! -e /usr/sbin/policy-rc.d")
+    wait_settled(cluster)
+
+    configure_caddy("WELCOME")
+    first.sh("echo second >/etc/dns-token.ini")
+    wait_equal(cluster, "/etc/caddy /etc/dns-token.ini")
+    first.sh(f"basic-agent handover {second.name}")
+    wait(second.sh, "curl -fsi http://127.0.0.1/ | grep 'Greeting: welcome'")
+
+
+def test_a_recovery_fails_if_the_site_does_not_work(hosts):
+    first, new = hosts(2)
+    install_shop_with_servers(first)
+    first.sh(f"mkdir {STORAGE}/backups; umask 077; openssl rand -hex 32 >/etc/backup.key")
+    # The app needs something that no backup has.
+    needs = "[Service]\nExecStartPre=test -e /run/licence\n"
+    first.write("/etc/systemd/system/shop.service.d/licence.conf", needs)
+    first.sh("touch /run/licence; systemctl daemon-reload")
+    backup = f"--set backup.dir={STORAGE}/backups --set backup.key_file=/etc/backup.key"
+    set_up(first, setup(first, f"{backup} --set backup.continuous=true"))
+    new.write("/etc/recovery.key", first.sh("cat /etc/backup.key"))
+    new.sh("chmod 600 /etc/recovery.key")
+    wait(first.sh, f"ls {STORAGE}/backups/*.backup")
+    wait(first.sh, f"ls {STORAGE}/backups/*/mirror/*")
+    first.destroy()
+
+    recover = setup(new, f"--recover {STORAGE}/backups --key-file /etc/recovery.key")
+    assert "the site does not work" in new.sh(f"! {recover} 2>&1")
+    new.sh("touch /run/licence")
+    assert wait(get, new, "/orders") == "42"
+
+
+def test_an_edit_of_a_shared_file_travels_and_a_broken_restart_withholds_nothing(hosts):
+    first, second = cluster = hosts(2)
+    install_shop_with_servers(first)
+    first.write("/etc/nginx/conf.d/other.conf", "server { listen 81; return 200 other; }\n")
+    first.sh("systemctl reload nginx")
+    set_up(second, setup(second, set_up(first, setup(first))))
+    wait_settled(cluster)
+    first.sh("sed s/first/second/ /etc/shop.env >/run/new.env")
+    first.sh("basic-agent config set agent/app.env /run/new.env")
+    for host in cluster:
+        wait(host.sh, "grep second /etc/shop.env")
+    wait(lambda: get(first, "/") == "v1 second")
+    wait_settled(cluster)
+
+    first.sh("sed -i s/second/third/ /etc/shop.env; echo '#' >>/srv/shop/current/shop.py")
+    first.sh("systemctl restart shop")
+    process = first.sh("systemctl show -P MainPID shop")
+    wait(second.sh, "grep third /etc/shop.env")
+    wait_settled(cluster)
+    assert first.sh("systemctl show -P MainPID shop") == process
+    first.sh(f"sed -i s/third/fourth/ /etc/shop.env; basic-agent handover {second.name}")
+    wait(lambda: get(second, "/") == "v1 fourth")
+
+    # The process keeps running, and never listens. A plain nginx would go on serving its other site.
+    second.sh("sed -i '1i import signal; signal.pause()' /srv/shop/current/shop.py")
+    second.sh("systemctl restart shop")
+    wait(lambda: "OUTAGE" in second.sh("basic-agent status || true"))
+    assert first.sh(f"curl -fsS --max-time 15 http://{second.address}:81/") == "other"
+    first.sh("! grep signal.pause /srv/shop/current/shop.py")

@@ -19,8 +19,8 @@ pub(super) struct Mirror {
     /// List the snapshots that this host keeps.
     #[arg(long, conflicts_with = "rollback")]
     list: bool,
-    /// Give all hosts an earlier snapshot, and restart the app. The data stays as it is [default: the newest snapshot that
-    /// differs from the writer's files]
+    /// Give all hosts an earlier snapshot, and restart the app. The data stays as it is [default: the one before the
+    /// last change]
     #[arg(long, value_name = "SNAPSHOT")]
     rollback: Option<Option<String>>,
     /// Do not ask.
@@ -92,7 +92,7 @@ impl Mirror {
         let runs_on_all = agent.loaded.application().run_on == basic_agent_config::RunOn::All;
         let restarts = |node: &&String| differs(node) && (runs_on_all || **node == proposal.writer);
         if proposal.differences.keys().any(differs) {
-            let mut lines = vec!["replace the files that differ; each host saves its own in /var/lib/basic-agent/mirror/saved".to_owned()];
+            let mut lines = vec!["replace the changed files, write the missing ones, and delete the added ones; each host saves its own in /var/lib/basic-agent/mirror/saved".to_owned()];
             let restarted = proposal.differences.keys().filter(restarts);
             lines.extend(restarted.map(|node| format!("restart the app on {node}")));
             confirm(&lines, self.yes, output)?;
@@ -100,6 +100,9 @@ impl Mirror {
         let failures = call(client.adopt(&proposal))?;
         if !failures.is_empty() {
             return Err(failure(Printable::plain(&failures.join("; ")).to_string()));
+        }
+        if proposal.is_current {
+            output.remark("note: this has taken back only changes that were never published. To go back further, repeat `basic-agent mirror --rollback`");
         }
         output.text("the running hosts have the same code and settings\n")
     }

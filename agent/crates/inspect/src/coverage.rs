@@ -248,7 +248,23 @@ impl Inspector {
             .chain(inventory.code_findings());
         let of_project = self.project.findings().cloned();
         let mut findings = self.sampled.clone();
-        findings.extend(of_files.chain(of_project).map(with_dismissal));
+        let with_advice = |finding: Finding| {
+            let finding = with_dismissal(finding);
+            if !self.settings.mirror
+                || !finding
+                    .subject
+                    .as_ref()
+                    .is_some_and(|path| path.starts_with('/'))
+            {
+                return finding;
+            }
+            let next = format!(
+                "{}. That also takes it out of the mirror, which may be copying it with a delay",
+                finding.next
+            );
+            finding.next(next)
+        };
+        findings.extend(of_files.chain(of_project).map(with_advice));
         // What is lost with the host comes first.
         findings.sort_by_key(|it| matches!(it.subject.as_deref(), Some(LOCKS | ATTRIBUTES)));
         findings
@@ -523,6 +539,11 @@ impl Inspector {
         // This follows the search, because an update may have begun during it.
         let is_deployed = update::changes(&self.settings.node.data_dir);
         (files.written).retain(|path| usage.files.contains(path) || !is_deployed(path));
+        if self.settings.mirror {
+            // The operator changes code and settings by hand, and the mirror copies them.
+            let is_mirrored = |path: &Path| names::is_code(path) || names::is_edited(path);
+            (files.written).retain(|path| usage.files.contains(path) || !is_mirrored(path));
+        }
         let mut inventory = self.inventory.lock();
         inventory.add_roots(roots.iter().map(|it| &*it.path));
         for file in files.written.iter().filter(|it| roots.contain(it)) {

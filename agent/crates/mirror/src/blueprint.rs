@@ -123,13 +123,8 @@ impl Blueprint {
         };
 
         let data_dir = &settings.node.data_dir;
-        let mut users =
-            BTreeSet::from_iter(Installation::read(data_dir).map_err(about(data_dir))?.user);
-        let mut groups = BTreeSet::new();
-        for program in Programs::find(settings)?.all() {
-            users.extend(program.user.clone());
-            groups.extend(program.group.clone());
-        }
+        let (mut users, mut groups) = Programs::find(settings)?.accounts()?;
+        users.extend(Installation::read(data_dir).map_err(about(data_dir))?.user);
         for owner in [
             &Index::read(store, trees)?,
             &server_settings,

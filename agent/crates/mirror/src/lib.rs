@@ -6,7 +6,8 @@
 //! - [`blueprint`] adds the packages and the accounts to a snapshot, for a host that has nothing yet.
 //! - [`archive`] keeps blueprints with the backups, and [`standby_site`] installs them from there.
 //!
-//! `programs` finds what the app consists of, and `exchange` tells the nodes about each other.
+//! `programs` finds what the app consists of, [`validation`] has those programs check their settings, and `exchange`
+//! tells the nodes about each other.
 //! This crate knows nothing of how the app is supervised, or of how a host is set up.
 #![doc(hidden)]
 
@@ -19,6 +20,7 @@ pub mod node;
 mod programs;
 pub mod snapshot;
 pub mod standby_site;
+pub mod validation;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,11 +95,10 @@ impl Hosts {
     /// Sends `node` what is outstanding. Returns what its host still lacks or has otherwise than the writer's, as clauses.
     pub async fn prepare(&self, node: &str) -> Result<Vec<String>, Error> {
         let is_sent = self.mirror.flush(Some(node)).await?;
-        let mut clauses = Vec::from_iter(
-            self.comparison
-                .iter()
-                .flat_map(|hosts| hosts.shortcomings(node)),
-        );
+        let mut clauses = match &self.comparison {
+            Some(comparison) => comparison.shortcomings(node).await,
+            None => Vec::new(),
+        };
         if !is_sent {
             clauses.push(
                 "lacks the writer's last changes of files, which are not sent while the site fails"

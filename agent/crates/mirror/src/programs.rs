@@ -7,6 +7,7 @@ use std::path::{Component, Path, PathBuf};
 use basic_agent_config::{ProcessOverrides, ServiceLaunch, Settings};
 use basic_agent_inspect::names;
 use basic_agent_inspect::roots::{entries, matching};
+use basic_agent_inspect::site::renewal::assignments;
 
 use crate::error::{Result, run};
 
@@ -14,6 +15,8 @@ pub(crate) const UNIT_DIRECTORY: &str = "/etc/systemd/system";
 const PROPERTIES: &str = "WorkingDirectory,ExecStart,ExecStartPre,EnvironmentFiles,User,Group";
 /// Services of one project often share such a directory, and open it by a path like `../../configs`.
 const SETTINGS_DIRECTORIES: [&str; 4] = ["conf", "config", "configs", "etc"];
+/// The unit of such a server starts as root, and these files name the accounts of its workers.
+const WORKER_SETTINGS: [&str; 2] = ["/etc/php/*/fpm/pool.d/*.conf", "/etc/uwsgi/apps-enabled/*"];
 const SETTINGS_LEVELS: usize = 3;
 const SETTINGS_EXTENSIONS: [&str; 8] = [
     "cfg",
@@ -86,6 +89,28 @@ impl Programs {
             }
         }
         Ok(Self { app, others })
+    }
+
+    /// The users and the groups that they run as.
+    pub(crate) fn accounts(&self) -> Result<(BTreeSet<String>, BTreeSet<String>)> {
+        let mut users = BTreeSet::from_iter(self.all().filter_map(|program| program.user.clone()));
+        let mut groups =
+            BTreeSet::from_iter(self.all().filter_map(|program| program.group.clone()));
+        let files = WORKER_SETTINGS
+            .iter()
+            .flat_map(|pattern| matching(pattern.as_ref()));
+        // An agent without root runs no unit, and may not read those files.
+        for file in files.filter(|file| self.app.unit.is_some() && file.is_file()) {
+            let bytes = std::fs::read(&file).map_err(crate::error::about(&file))?;
+            for (key, name) in assignments(&String::from_utf8_lossy(&bytes)) {
+                match key {
+                    "user" | "listen.owner" | "uid" => users.insert(name),
+                    "group" | "listen.group" | "gid" => groups.insert(name),
+                    _ => continue,
+                };
+            }
+        }
+        Ok((users, groups))
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &Program> {

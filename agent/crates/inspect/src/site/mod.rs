@@ -11,6 +11,7 @@
 //! - [`watch`], `dns`: follow the files and the site's DNS records while the agent runs.
 
 pub mod bans;
+pub mod caddy_check;
 pub mod configuration;
 mod dns;
 pub mod files;

@@ -79,6 +79,11 @@ impl Renewal {
         })
     }
 
+    /// The hooks' programs and the credentials, wherever they are.
+    pub fn named_files(settings: &Settings) -> io::Result<BTreeSet<PathBuf>> {
+        Ok(Named::read(settings)?.files())
+    }
+
     /// The paths whose change can change the result of [`Self::gather`], which also reports any error.
     pub(super) fn sources(settings: &Settings) -> Vec<PathBuf> {
         Named::read(settings).map_or(Vec::new(), |named| {

@@ -191,6 +191,17 @@ impl WebServer {
         };
         words.into_iter().map(str::to_owned).collect()
     }
+
+    /// Like [`Self::check_command`], but Caddy also loads the files that its settings name. It then creates its logs,
+    /// so it must run as [its unit's account](super::caddy_check).
+    #[doc(hidden)]
+    pub fn validate_command(&self) -> Vec<String> {
+        let mut words = self.check_command();
+        if self.kind == WebServerKind::Caddy {
+            "validate".clone_into(&mut words[1]);
+        }
+        words
+    }
 }
 
 /// Like [`front_kind_of`], for the servers whose ports the agent can move.

@@ -42,6 +42,8 @@ pub struct Description {
     pub locales: Option<BTreeSet<String>>,
     pub packages: Option<BTreeMap<String, Package>>,
     pub(super) places: Places,
+    /// Those of the accounts in `places` that exist.
+    pub(super) accounts: BTreeSet<String>,
     /// The digest of each file in those places. It is `None` if the agent may not read the file.
     pub(super) files: BTreeMap<PathBuf, Option<String>>,
 }
@@ -54,6 +56,8 @@ pub(super) struct Places {
     /// Only the files directly in these count, and only those that are named like settings.
     pub(super) directories: BTreeSet<PathBuf>,
     pub(super) excluded: BTreeSet<PathBuf>,
+    /// The users that its programs run as.
+    pub(super) accounts: BTreeSet<String>,
 }
 
 impl Description {
@@ -93,7 +97,14 @@ impl Description {
             };
         }
         let states = text(APT_STATES)?;
+        let users = basic_os::account::Names::users();
         Ok(Self {
+            accounts: places
+                .accounts
+                .iter()
+                .filter(|name| users.id(name).is_some())
+                .cloned()
+                .collect(),
             architecture: Some(std::env::consts::ARCH.to_owned()),
             system: text("/etc/os-release")?.map(|text| release(&text)),
             time_zone: time_zone()?,
@@ -111,7 +122,9 @@ impl Places {
     pub(super) fn find(settings: &Settings) -> Result<Self> {
         let data_dir = &settings.node.data_dir;
         let installation = Installation::read(data_dir).map_err(about(data_dir))?;
-        let Programs { app, others } = Programs::find(settings)?;
+        let programs = Programs::find(settings)?;
+        let (accounts, _) = programs.accounts()?;
+        let Programs { app, others } = programs;
         let homes = Vec::from_iter(
             app.directory
                 .iter()
@@ -127,6 +140,7 @@ impl Places {
                 .flat_map(|pattern| matching(pattern.as_ref()))
                 .collect(),
             excluded: programs::managed_paths(settings),
+            accounts,
         };
         for program in others {
             places.files.extend(
@@ -196,7 +210,7 @@ impl Places {
             .filter(|path| self.cover(path) && path.is_symlink());
         for path in linked
             .chain(self.files.iter().cloned())
-            .chain([DPKG_STATUS, APT_STATES, LOCALTIME, LOCALES].map(PathBuf::from))
+            .chain(["/etc/passwd", DPKG_STATUS, APT_STATES, LOCALTIME, LOCALES].map(PathBuf::from))
         {
             validity.follow_path(&path);
         }

@@ -20,6 +20,7 @@ pub enum Item {
     System,
     TimeZone,
     Locale(String),
+    Account(String),
     Package(String),
     File(PathBuf),
 }
@@ -122,6 +123,13 @@ impl Description {
         if let Some((own, theirs)) = self.locales.as_ref().zip(other.locales.as_ref()) {
             items.extend(BTreeSet::difference(theirs, own).cloned().map(Item::Locale));
         }
+        let wanted = other.accounts.intersection(&self.places.accounts);
+        items.extend(
+            wanted
+                .filter(|name| !self.accounts.contains(*name))
+                .cloned()
+                .map(Item::Account),
+        );
         items
     }
 }
@@ -141,6 +149,7 @@ impl Item {
             Self::System => "system".to_owned(),
             Self::TimeZone => "time-zone".to_owned(),
             Self::Locale(name) => format!("locale:{name}"),
+            Self::Account(name) => format!("account:{name}"),
             Self::Package(name) => format!("package:{name}"),
             Self::File(path) => path.display().to_string(),
         }
@@ -154,6 +163,7 @@ impl fmt::Display for Item {
             Self::System => f.write_str("the system"),
             Self::TimeZone => f.write_str("the time zone"),
             Self::Locale(name) => write!(f, "the locale {name}"),
+            Self::Account(name) => write!(f, "the account {name}"),
             Self::Package(name) => write!(f, "the package {name}"),
             Self::File(path) => path.display().fmt(f),
         }
@@ -203,6 +213,18 @@ mod tests {
         };
         host.places.directories.insert("/etc/php.d".into());
         host
+    }
+
+    #[test]
+    fn an_account_is_missing_if_this_hosts_programs_name_it_too() {
+        let (mut own, mut reference) = (host(&[], &[]), host(&[], &[]));
+        reference
+            .accounts
+            .extend(["shop", "other"].map(str::to_owned));
+        own.places
+            .accounts
+            .extend(["shop", "dynamic"].map(str::to_owned));
+        assert_eq!(clauses(&own, &reference, &[]), ["lacks the account shop"]);
     }
 
     fn clauses(own: &Description, reference: &Description, dismissed: &[&str]) -> Vec<String> {

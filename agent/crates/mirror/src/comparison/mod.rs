@@ -92,8 +92,31 @@ impl Comparison {
     }
 
     /// What `node` lacks or has otherwise than the writer, as clauses.
-    pub fn shortcomings(&self, node: &str) -> Vec<String> {
-        self.judge()
+    pub async fn shortcomings(&self, node: &str) -> Vec<String> {
+        let mut hosts = self.descriptions.all();
+        let mut verdict = self.judge(hosts.clone());
+        if verdict.shortcomings(node).next().is_some() {
+            // The operator or the mirror may have corrected it a moment ago.
+            let members = self.parts.conditions.cluster().members();
+            for member in members
+                .iter()
+                .filter(|it| [node, &verdict.reference].contains(&it.id.as_str()))
+            {
+                match self
+                    .parts
+                    .rpc
+                    .call(member, DESCRIBE, &(), CHECK_INTERVAL)
+                    .await
+                {
+                    Ok(current) => drop(hosts.insert(member.id.to_string(), Arc::new(current))),
+                    Err(error) => {
+                        debug!(%error, node = %member.id, "a host's last description stands");
+                    }
+                }
+            }
+            verdict = self.judge(hosts);
+        }
+        verdict
             .shortcomings(node)
             .map(ToString::to_string)
             .collect()
@@ -144,7 +167,7 @@ impl Comparison {
         let circumstances = || (self.writer(), self.parts.deployments.is_in_progress());
         loop {
             let judged = circumstances();
-            let mut verdict = self.judge();
+            let mut verdict = self.judge(self.descriptions.all());
             debug!(?verdict, "compared the hosts");
             // While the hosts are equal, it does not matter which of them is the writer.
             let differs = verdict.differences.values().any(|found| !found.is_empty());
@@ -193,7 +216,7 @@ impl Comparison {
         self.parts.writer.status().status.report.writer
     }
 
-    fn judge(&self) -> Verdict {
+    fn judge(&self, hosts: BTreeMap<String, Arc<Description>>) -> Verdict {
         let mut dismissed = self.parts.settings.borrow().application().dismiss.clone();
         // A gray release makes a shared file differ on purpose.
         dismissed.extend(
@@ -206,7 +229,7 @@ impl Comparison {
         let reference = self
             .writer()
             .unwrap_or_else(|| self.verdict.lock().reference.clone());
-        Verdict::of(self.descriptions.all(), &reference, &dismissed)
+        Verdict::of(hosts, &reference, &dismissed)
     }
 }
 

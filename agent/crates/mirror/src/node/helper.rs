@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Error, Result, about, run};
 use crate::programs::UNIT_DIRECTORY;
 use crate::snapshot::{self, Head, Index, Scope, Store};
+use crate::validation;
 
 /// `pam_motd` shows it at each login.
 const NOTICE: &str = "/run/motd.d/basic-agent";
@@ -25,10 +26,11 @@ const PROPERTIES: [&str; 4] = [
     "TimeoutStartSec=1h",
 ];
 /// The settings of programs that may run on a standby, each with its units.
-const RELOADED: [(&str, &str); 3] = [
+const RELOADED: [(&str, &str); 4] = [
     ("/etc/php", "php*-fpm.service"),
     ("/etc/postfix", "postfix*.service"),
     ("/etc/exim4", "exim4*.service"),
+    ("/etc/smtpd.conf", "opensmtpd*.service"),
 ];
 
 #[derive(Serialize, Deserialize)]
@@ -69,7 +71,7 @@ pub(super) fn start_relays(scope: &Scope) -> Result<()> {
         let state =
             run(Program::new("systemctl").args(["show", "--property=LoadState", "--value", unit]))?;
         if state.trim() == "loaded" {
-            run(Program::new("systemctl").args(["--no-block", "start", unit]))?;
+            run(Program::new("systemctl").args(["start", unit]))?;
         }
     }
     Ok(())
@@ -108,7 +110,12 @@ fn perform(request: Request) -> Result<()> {
             if let Some(root) = Index::scope_of(&store, head.index)?.forbidden() {
                 return Err(Error::Forbidden(root.clone()));
             }
-            snapshot::install(&store, &head, &protected, &data, &activate)
+            let outcome = snapshot::install(&store, &head, &protected, &data, &activate);
+            if outcome.is_err() {
+                // systemd may have read units that were taken back since. The first error says more.
+                let _ = reload_units();
+            }
+            outcome
         }
         Request::Notice {
             writer: Some(writer),
@@ -134,6 +141,13 @@ fn activate(scope: &Scope, changed: &[&Path]) -> Result<()> {
             .iter()
             .any(|path| path.starts_with(tree) && paths::other_owners(path).is_empty())
     };
+    // The units come first, because Caddy's check needs the variables of its unit. A unit may be a link into a project.
+    let has_changed_target = entries(Path::new(UNIT_DIRECTORY))
+        .iter()
+        .any(|unit| unit.canonicalize().is_ok_and(|real| has_changed(&real)));
+    if has_changed(UNIT_DIRECTORY.as_ref()) || has_changed_target {
+        reload_units()?;
+    }
     let mut units = Vec::from_iter(
         RELOADED
             .iter()
@@ -145,19 +159,14 @@ fn activate(scope: &Scope, changed: &[&Path]) -> Result<()> {
         .as_ref()
         .filter(|_| scope.server_files.iter().any(|path| has_changed(path)))
     {
-        let words = server.check_command();
-        run(Program::new(&words[0]).args(&words[1..]))?;
+        validation::check_web_server(server)?;
         units.push(&server.unit);
+    }
+    if let Some(complaint) = validation::complaints(&has_changed).pop() {
+        return Err(complaint);
     }
     if let Some(images) = &scope.images {
         images.load(&Store::of_host())?;
-    }
-    // A unit's file may be a link into a project.
-    let has_changed_target = entries(Path::new(UNIT_DIRECTORY))
-        .iter()
-        .any(|unit| unit.canonicalize().is_ok_and(|real| has_changed(&real)));
-    if has_changed(UNIT_DIRECTORY.as_ref()) || has_changed_target {
-        run(Program::new("systemctl").arg("daemon-reload"))?;
     }
     if !units.is_empty() {
         run(Program::new("systemctl")
@@ -165,4 +174,8 @@ fn activate(scope: &Scope, changed: &[&Path]) -> Result<()> {
             .args(units))?;
     }
     Ok(())
+}
+
+fn reload_units() -> Result<()> {
+    run(Program::new("systemctl").arg("daemon-reload")).map(drop)
 }

@@ -99,6 +99,7 @@ impl Mirror {
             self.keep_reporting(),
             self.keep_watching(),
             self.keep_watching_images(),
+            self.keep_watching_shared_files(),
             self.start_relays(),
             self.keep_equal(),
             self.keep_notice()
@@ -175,6 +176,14 @@ impl Mirror {
         }
     }
 
+    /// A shared file that has a version is in no snapshot, and its edits travel as versions.
+    async fn keep_watching_shared_files(&self) {
+        loop {
+            self.parts.files.edit_found().await;
+            self.note_change();
+        }
+    }
+
     /// Returns at once without a Compose project.
     async fn keep_watching_images(&self) {
         let Some(compose) = &self.compose else { return };
@@ -197,28 +206,27 @@ impl Mirror {
 
     /// Starts the mail relay once the app runs here. It keeps running after a handover, so that it delivers its queue.
     async fn start_relays(self: &Arc<Self>) {
+        self.until(|| self.has_running_code() && self.own.borrow().head.is_some())
+            .await;
         loop {
-            self.until(|| self.has_running_code() && self.own.borrow().head.is_some())
-                .await;
-            let Err(error) = self.try_relays().await else {
-                return;
-            };
-            warn!(%error, "cannot start the mail relay");
+            let failure = self.try_relays().await.err().map(|error| error.to_string());
+            self.update(|own| own.relay_failure.clone_from(&failure));
+            let Some(cause) = failure else { return };
+            warn!(cause, "cannot start the mail relay");
             sleep(RETRY_INTERVAL).await;
         }
     }
 
     async fn try_relays(self: &Arc<Self>) -> Result<()> {
-        self.locked(|this| {
-            let index = this
-                .store
-                .state()?
-                .current()
-                .ok_or(Error::NoSnapshot)?
-                .index;
-            helper::start_relays(&crate::snapshot::Index::scope_of(&this.store, index)?)
-        })
-        .await
+        let index = self
+            .state()
+            .await?
+            .current()
+            .ok_or(Error::NoSnapshot)?
+            .index;
+        let store = self.store.clone();
+        blocking(move || helper::start_relays(&crate::snapshot::Index::scope_of(&store, index)?))
+            .await
     }
 
     /// Whether a snapshot needs a restart of the app on this node.

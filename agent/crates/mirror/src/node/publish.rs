@@ -34,11 +34,8 @@ impl Mirror {
     pub(super) async fn publish_observed(self: &Arc<Self>) -> Result<()> {
         self.require_working_site()?;
         let capture = self.capture().await?;
-        if capture
-            .state
-            .current()
-            .is_some_and(|head| head.index != capture.index)
-        {
+        let current = capture.state.current();
+        if current.is_some_and(|head| head.index != capture.index) || self.parts.files.has_edits() {
             tokio::select! {
                 () = sleep(OBSERVATION) => {}
                 () = self.until(|| self.role() != Role::Writer) => return Ok(()),
@@ -173,6 +170,10 @@ impl Mirror {
                 || head.deployment != capture.deployment
         }) {
             self.record(self.next_head(&state, capture.index)?).await?;
+        }
+        // Where the app runs on all nodes, a new version would restart it there, and only an operator may order that.
+        if !self.runs_on_all() {
+            self.parts.files.publish_edits().await?;
         }
         self.update(|own| own.is_outstanding = *self.changes.borrow() != capture.changes);
         Ok(())

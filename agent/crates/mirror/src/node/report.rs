@@ -36,6 +36,7 @@ pub(super) struct Report {
     pub(super) restart_failure: Option<String>,
     /// The app runs here, so the writer's newer snapshot waits for an operator.
     pub(super) awaits_rollout: bool,
+    pub(super) relay_failure: Option<String>,
     /// Why it cannot store `head` with the backups.
     pub(super) backup_failure: Option<String>,
 }
@@ -121,6 +122,14 @@ impl Report {
                     .next("correct that; the agent tries again every minute"),
             );
         }
+        if let Some(cause) = &self.relay_failure {
+            findings.push(
+                Finding::warning(Kind::HostDiffers, format!("the mail relay does not start on {node}, so the app cannot send mail there"))
+                    .subject("mail")
+                    .cause(cause)
+                    .next("see its journal, and add any file that it lacks to [app] mirror_paths; the agent tries again every minute"),
+            );
+        }
         if let Some(cause) = &self.backup_failure {
             findings.push(
                 Finding::warning(
@@ -151,7 +160,7 @@ impl Report {
                     .subject("changes")
                     .cause("they were made on a standby, or had not been sent when the writer moved")
                     .evidence(self.own_changes.to_string())
-                    .next(format!("run `sudo basic-agent mirror` on {node} to make them the cluster's, or on the writer to replace them")),
+                    .next(format!("run `sudo basic-agent mirror` on the writer to replace them, or on {node} to make them the cluster's")),
             );
         }
         if let Some(last) = self.conflicts.last() {

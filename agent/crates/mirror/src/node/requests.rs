@@ -56,6 +56,8 @@ pub struct Proposal {
     pub writer: String,
     /// Set for a rollback.
     pub earlier: Option<Head>,
+    /// The rollback leads to the current snapshot, so it takes back only changes that were never published.
+    pub is_current: bool,
     pub roots: Vec<PathBuf>,
     /// How each node's files differ from them, or why that is unknown.
     pub differences: BTreeMap<String, Result<Listing, String>>,
@@ -72,7 +74,7 @@ impl Client {
         self.call(PROPOSE, ()).await
     }
 
-    /// Proposes the snapshot with this id, or else the newest that differs from the writer's files.
+    /// Proposes the snapshot with this id, or else the one before the last change.
     pub async fn propose_earlier(&self, id: Option<&str>) -> io::Result<Proposal> {
         self.call(PROPOSE_EARLIER, id).await
     }
@@ -191,6 +193,7 @@ impl Mirror {
     async fn propose_earlier(self: Arc<Self>, id: Option<String>) -> Result<Proposal> {
         let writer = self.await_writer().await?;
         let history = self.state().await?.history;
+        let current = history.first().map(|head| head.index);
         let earlier = match id {
             Some(id) => history.into_iter().find(|head| head.id() == id),
             None if writer != self.node() => {
@@ -204,12 +207,21 @@ impl Mirror {
         if earlier.deployment != self.deployment()? {
             return Err(Error::BeforeDeployment);
         }
-        self.proposal(earlier.index, Some(earlier)).await
+        Ok(Proposal {
+            is_current: current == Some(earlier.index),
+            ..self.proposal(earlier.index, Some(earlier)).await?
+        })
     }
 
     async fn first_different(self: &Arc<Self>, history: Vec<Head>) -> Result<Option<Head>> {
-        for head in history {
-            if self.differences(head.index).await?.count > 0 {
+        // A change that breaks the site moves the writer, and stays on the former one without having been published.
+        let has_unpublished = !self.runs_on_all()
+            && self.reports.all().values().any(|report| {
+                report.own_changes.count > 0
+                    || report.role == Role::FormerWriter && report.is_outstanding
+            });
+        for head in Head::without_rejected(&history) {
+            if has_unpublished || self.differences(head.index).await?.count > 0 {
                 return Ok(Some(head));
             }
         }
@@ -251,6 +263,7 @@ impl Mirror {
             base: None,
             writer: self.writer()?,
             earlier,
+            is_current: false,
             roots,
             differences,
         })

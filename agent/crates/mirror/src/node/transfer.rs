@@ -10,6 +10,7 @@ use std::time::Duration;
 use basic_agent_peer::framing::{read_frame, write_frame};
 use basic_agent_peer::{Connector, Incoming, PeerStream, Protocol};
 use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -82,8 +83,7 @@ impl Source {
         let total = missing.iter().map(|blob| blob.size).sum();
         let mut done = 0;
         for pieces in requests(missing) {
-            let bytes = self
-                .ask(&pieces)
+            let bytes = ask(&mut self.stream, &pieces)
                 .await
                 .map_err(|error| Error::Peer(self.node.clone(), error))?;
             done += bytes.len() as u64;
@@ -92,14 +92,21 @@ impl Source {
         }
         blocking(move || batch.commit()).await
     }
+}
 
-    async fn ask(&mut self, pieces: &[Piece]) -> io::Result<Vec<u8>> {
-        let asking = async {
-            write_frame(&mut self.stream, &serde_json::to_vec(pieces)?).await?;
-            read_frame(&mut self.stream, FRAME_BYTES as usize).await
-        };
-        Ok(timeout(FRAME_TIMEOUT, asking).await??.to_vec())
+async fn ask(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    pieces: &[Piece],
+) -> io::Result<Vec<u8>> {
+    // A frame cannot be empty, and an empty file needs no response.
+    if pieces.iter().all(|piece| piece.length == 0) {
+        return Ok(Vec::new());
     }
+    let asking = async {
+        write_frame(stream, &serde_json::to_vec(pieces)?).await?;
+        read_frame(stream, FRAME_BYTES as usize).await
+    };
+    Ok(timeout(FRAME_TIMEOUT, asking).await??.to_vec())
 }
 
 /// Serves other hosts until the peer port closes.
@@ -201,6 +208,20 @@ fn receive(batch: &mut Batch, pieces: &[Piece], mut bytes: &[u8]) -> Result<()> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn an_empty_file_arrives_without_a_request() {
+        let top = tempfile::tempdir().unwrap();
+        let [from, to] = ["from", "to"].map(|name| Store::at(top.path().join(name)));
+        let empty = Batch::new(&from).unwrap().add_bytes(&[]).unwrap();
+        let pieces = requests(vec![empty]).remove(0);
+        let (mut closed, _) = tokio::io::duplex(64);
+        let bytes = ask(&mut closed, &pieces).await.unwrap();
+        let mut batch = Batch::new(&to).unwrap();
+        receive(&mut batch, &pieces, &bytes).unwrap();
+        batch.commit().unwrap();
+        assert_eq!(to.missing([empty]).unwrap(), []);
+    }
 
     #[test]
     fn objects_of_any_size_arrive_whole_and_wrong_bytes_are_refused() {

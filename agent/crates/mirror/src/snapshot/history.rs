@@ -72,6 +72,17 @@ impl Head {
             .iter()
             .all(|(node, time)| self.lineage.get(node) >= Some(time))
     }
+
+    /// Leaves the snapshots that were taken back out of a history. Those lie between two with the same files.
+    pub(crate) fn without_rejected(mut history: &[Self]) -> Vec<Self> {
+        let mut kept = Vec::new();
+        while let [newest, older @ ..] = history {
+            kept.push(newest.clone());
+            let repeated = older.iter().rposition(|head| head.index == newest.index);
+            history = &older[repeated.map_or(0, |position| position + 1)..];
+        }
+        kept
+    }
 }
 
 impl State {

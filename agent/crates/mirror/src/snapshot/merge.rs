@@ -126,9 +126,11 @@ fn unequal<'a>(local: &'a Index, target: &'a Index) -> impl Iterator<Item = Chan
         })
     });
     // A directory above a root holds other things too, and is never removed.
-    pairs.filter(|change| {
-        change.from != change.to && (change.to.is_some() || target.scope.contains(change.path))
-    })
+    pairs
+        .filter(|change| {
+            change.from != change.to && (change.to.is_some() || target.scope.contains(change.path))
+        })
+        .filter(|change| change.from.is_none() || !target.scope.is_hosts_directory(change.path))
 }
 
 /// Whether they are equal apart from their times.

@@ -12,6 +12,7 @@ mod images;
 mod index;
 mod install;
 mod merge;
+mod named;
 mod places;
 mod scan;
 mod scope;

@@ -8,10 +8,12 @@ use basic_agent_config::{Installation, Settings};
 use basic_agent_inspect::names;
 use basic_agent_inspect::roots::matching;
 use basic_agent_inspect::site::configuration::Configuration;
+use basic_agent_inspect::site::renewal::Renewal;
 use basic_agent_inspect::site::server::WebServer;
 use basic_os::paths::{self, Intent, if_present};
 
 use super::images::{Images, ask_engine};
+use super::named::{Named, named_in};
 use super::scope::{Scope, is_hosts};
 use super::store::Store;
 use crate::error::{Result, about};
@@ -21,6 +23,7 @@ use crate::programs::{self, Programs, UNIT_DIRECTORY, is_packaged, normalized};
 const SETTINGS: &[&str] = &[
     "ImageMagick-*",
     "exim4",
+    "mailname",
     "msmtprc",
     "nullmailer",
     "php",
@@ -29,6 +32,7 @@ const SETTINGS: &[&str] = &[
     "php.d",
     "php.ini",
     "postfix",
+    "smtpd.conf",
     "uwsgi",
 ];
 /// `sendmail` only queues a message, which one of these must deliver.
@@ -99,9 +103,15 @@ impl Scope {
         for path in SETTINGS
             .iter()
             .flat_map(|name| matching(&Path::new("/etc").join(name)))
-            .chain(settings.mirror_paths.iter().cloned())
         {
             finder.add(&path)?;
+            let named = named_in(&path)?;
+            named.files.iter().try_for_each(|file| finder.add(file))?;
+            finder.scope.directories.extend(named.directories);
+        }
+        let of_renewals = Renewal::named_files(settings).map_err(about("/etc/letsencrypt"))?;
+        for path in of_renewals.iter().chain(&settings.mirror_paths) {
+            finder.add(path)?;
         }
         let unusable = settings
             .mirror_paths
@@ -164,6 +174,9 @@ impl Finder {
         {
             self.add_project(path)?;
         }
+        let texts = configuration.read.files.values();
+        let named = Named::from_texts(texts.map(|file| file.text.as_str()));
+        self.scope.directories.extend(named.directories);
         let mut files = configuration.secrets();
         files.extend(
             configuration

@@ -66,14 +66,24 @@ pub(crate) fn scan(store: &Store, mut scope: Scope, watch: &dyn Fn(&Path)) -> Re
             scope.excluded.insert(point);
         }
     }
+    // A host may keep its logs on another disk.
+    let linked = scope
+        .directories
+        .iter()
+        .filter(|path| !scope.contains(path) && path.ancestors().any(Path::is_symlink));
+    let linked = Vec::from_iter(linked.cloned());
+    scope.excluded.extend(linked);
     let above = scope
         .roots
         .iter()
         .filter(|root| !scope.excluded.contains(*root))
         .filter_map(|root| root.parent())
-        .chain(scope.directories.iter().map(PathBuf::as_path));
+        .chain(scope.wanted_directories().map(PathBuf::as_path));
     for path in BTreeSet::from_iter(above.flat_map(Path::ancestors)) {
-        watch(path);
+        // A directory of logs changes with every request.
+        if scope.roots.iter().any(|root| root.starts_with(path)) {
+            watch(path);
+        }
         if let Some(directory) = disk::open_directory(path)?.filter(|_| path.parent().is_some()) {
             scanner.add_directory(&directory)?;
         }

@@ -62,7 +62,7 @@ pub struct Scope {
     pub roots: BTreeSet<PathBuf>,
     /// Of a root and an exclusion, the one that is nearer to a path decides.
     pub(crate) excluded: BTreeSet<PathBuf>,
-    /// Directories without their content.
+    /// Directories without their content. A host that has one keeps it as it is.
     pub(crate) directories: BTreeSet<PathBuf>,
     /// The web server, which must accept its files.
     pub(crate) server: Option<WebServer>,
@@ -95,13 +95,28 @@ impl Scope {
 
     /// Whether a path is a directory above a root. A snapshot has its owner and its mode, which protect the root.
     pub(crate) fn leads_through(&self, path: &Path) -> bool {
+        self.is_above_root(path)
+            || self
+                .wanted_directories()
+                .any(|directory| directory.starts_with(path))
+    }
+
+    /// Whether a path of an index is there only for one of the `directories`, and so may differ between the hosts.
+    pub(super) fn is_hosts_directory(&self, path: &Path) -> bool {
+        !self.contains(path) && !self.is_above_root(path)
+    }
+
+    pub(super) fn wanted_directories(&self) -> impl Iterator<Item = &PathBuf> {
+        let is_excluded = |path: &Path| path.ancestors().any(|above| self.excluded.contains(above));
+        self.directories
+            .iter()
+            .filter(move |path| !is_excluded(path))
+    }
+
+    fn is_above_root(&self, path: &Path) -> bool {
         self.roots
             .iter()
             .any(|root| root != path && root.starts_with(path) && !self.excluded.contains(root))
-            || self
-                .directories
-                .iter()
-                .any(|directory| directory.starts_with(path))
     }
 
     /// The first root that belongs to the host.

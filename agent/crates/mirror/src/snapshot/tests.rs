@@ -396,3 +396,43 @@ fn a_dropped_snapshot_releases_only_the_large_files_that_no_other_has() {
     });
     assert_eq!(missing, [1, 0]);
 }
+
+#[test]
+fn a_rollback_passes_over_what_was_taken_back_before() {
+    let head = |size| {
+        Head::after(
+            None,
+            Blob {
+                digest: Digest([0; 32]),
+                size,
+            },
+            "n1",
+            0,
+            None,
+        )
+    };
+    let kept = Head::without_rejected(&[4, 2, 2, 3, 2, 1].map(head));
+    assert_eq!(kept, [4, 2, 1].map(head));
+}
+
+#[test]
+fn a_directory_for_logs_is_created_only_where_the_host_has_nothing_in_its_place() {
+    let host = Host::new();
+    host.sh("mkdir -p log/missing log/own log/linked log/dismissed code");
+    let logs =
+        ["missing", "own", "linked", "dismissed"].map(|name| host.tree.join("log").join(name));
+    let scope = Scope {
+        roots: [host.tree.join("code")].into(),
+        directories: logs.clone().into(),
+        ..Scope::default()
+    };
+    let index = scan(&host.store, scope, &|_| {}).unwrap().index;
+    let head = Head::after(None, index.store(&host.store).unwrap(), "n1", 1, None);
+    host.sh("cd log; rmdir missing linked dismissed; chmod 701 . own; ln -s own linked");
+    let protected = [logs[3].clone()].into();
+    install(&host.store, &head, &protected, &[], &|_, _| Ok(())).unwrap();
+    assert_eq!(
+        host.sh("cd log; ls; readlink linked; stat -c %a . own"),
+        "linked missing own own 701 701"
+    );
+}

@@ -165,6 +165,7 @@ impl Courier {
                     next = follower.next() => next,
                     never = self.watch_for_edits(delivered.take()) => match never {},
                 };
+                self.files.0.applied.remove(&self.id);
                 self.files.0.edited.remove(&self.id);
                 match next {
                     Some(released) => {
@@ -187,6 +188,8 @@ impl Courier {
         let Some(delivered) = delivered else {
             return std::future::pending().await;
         };
+        let applied = delivered.clone();
+        self.files.0.applied.insert(self.id.clone(), applied);
         loop {
             pace::tick(EDIT_POLL).await;
             let content = delivered.content.clone();
@@ -195,8 +198,8 @@ impl Courier {
                 Ok(true)
             ) {
                 self.files.0.edited.remove(&self.id);
-            } else {
-                self.files.0.edited.insert(self.id.clone());
+            } else if self.files.0.edited.insert(self.id.clone()) {
+                self.files.0.edit_found.notify_one();
             }
         }
     }

@@ -5,6 +5,7 @@
 //! Only files that have a listener are held in memory.
 
 mod delivery;
+mod edits;
 mod error;
 mod follow;
 mod history;
@@ -37,6 +38,8 @@ pub use basic_agent_api_types::files::FileId;
 pub use delivery::Delivery;
 #[doc(hidden)]
 pub use delivery::{Restart, RestartFailure, Turn};
+#[doc(hidden)]
+pub use edits::EditError;
 pub use error::FileError;
 pub use follow::Follower;
 pub use publish::{Draft, Precondition};
@@ -81,6 +84,9 @@ struct Shared {
     delivered: DashMap<FileId, PathBuf>,
     /// Those of them that differ from the version which was delivered.
     edited: DashSet<FileId>,
+    edit_found: Notify,
+    /// The version that each of them got last, unless another is being delivered.
+    applied: DashMap<FileId, Arc<Released>>,
     /// The directory in which it notes that it has done so.
     markers: OnceLock<PathBuf>,
     vetoes: DashMap<FileId, Box<Veto>>,
@@ -138,6 +144,8 @@ impl Files {
             applying: Mutex::new(()),
             delivered: DashMap::new(),
             edited: DashSet::new(),
+            edit_found: Notify::new(),
+            applied: DashMap::new(),
             markers: OnceLock::new(),
             vetoes: DashMap::new(),
             signal_app: signal_app.map(OnceLock::from).unwrap_or_default(),

@@ -43,6 +43,10 @@ impl Swap {
         !self.is_unfinished() && self.read().is_ok_and(|found| found.content == content)
     }
 
+    pub(super) fn content(&self) -> io::Result<Vec<u8>> {
+        Ok(self.read()?.content)
+    }
+
     /// The new file has the owner and mode of the old one, so that the app can still read it.
     pub(super) fn begin(&self, content: &[u8], secret: bool) -> io::Result<()> {
         let old = optional(self.read())?;

@@ -3,7 +3,6 @@
 //! Every answer can be an error. `real` is this machine, and `tasks` its larger pieces of work. In tests, `recorded`
 //! answers without root, and can fail at any call.
 
-mod caddy;
 mod init_script;
 pub(crate) mod real;
 #[cfg(test)]

@@ -124,13 +124,14 @@ pub(crate) fn plan(site: &SiteFiles, source: Source, settings: &Settings) -> Res
 
 /// An edit without files so far, after which the server checks its settings.
 fn checked_edit(server: &WebServer, source: Source) -> EditSite {
-    let mut check = server.check_command();
     let is_caddy = server.kind == WebServerKind::Caddy;
     // Only a validation loads the files that a Caddyfile names. On the first host, the running Caddy has done that.
     let is_first = source == Source::Own && !Path::new(crate::systemd::service::CONFIG).exists();
-    if is_caddy && !is_first {
-        "validate".clone_into(&mut check[1]);
-    }
+    let check = if is_first {
+        server.check_command()
+    } else {
+        server.validate_command()
+    };
     let mut edit = EditSite::new(server.name(), check);
     edit.caddy_unit = is_caddy.then(|| server.unit.clone());
     edit

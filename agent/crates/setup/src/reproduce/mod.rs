@@ -78,6 +78,7 @@ pub fn from_cluster(
     output.end_progress();
     fetched??;
     carry_out(transaction, pieces, output)?;
+    report_complaints(output);
     Ok(Reproduced(Vec::from_iter(blueprint.enabled)))
 }
 
@@ -113,7 +114,18 @@ pub fn from_backup(
         output,
     )?;
     carry_out(transaction, pieces, output)?;
+    report_complaints(output);
     Ok(Reproduced(Vec::from_iter(blueprint.enabled)))
+}
+
+/// A complaint does not stop the set-up, because the server may have a program that it has never used.
+fn report_complaints(output: &mut dyn Operator) {
+    for complaint in basic_agent_mirror::validation::complaints(&|_| true) {
+        output.remark(&format!(
+            "warning: a program rejects its settings on this host, so correct them if the app needs it: {}",
+            shown(&complaint.to_string())
+        ));
+    }
 }
 
 impl Reproduced {

@@ -3,21 +3,38 @@
 //! A Caddyfile can use the unit's variables, and a validation opens the keys and creates the logs. So the check runs in
 //! a transient unit with the same program, account and variables.
 
-use basic_os::paths;
-use basic_os::program::{Program, last_lines};
+use std::io;
 
-use super::real::RealHost;
-use crate::error::{Error, Result, about};
+use basic_agent_config::Printable;
+use basic_os::paths;
+use basic_os::program::{Failure, Program, last_lines};
 
 const PROPERTIES: &str = "User,Group,SupplementaryGroups,WorkingDirectory,LogsDirectory,Environment,EnvironmentFiles,ExecStart";
 /// systemd creates this directory in /run, and deletes it with the authority that `tls internal` generates there.
 const SCRATCH: &str = "basic-agent-caddy-check";
 
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CheckError {
+    #[error("cannot read the unit of Caddy: {0}")]
+    Unit(Failure),
+    #[error("cannot keep the output of Caddy's check in /run: {0}")]
+    Output(io::Error),
+    #[error(
+        "Caddy cannot use its files on this host: {}\n  next: correct that; {unit} needs the same variables, modules and directories on every host",
+        Printable::plain(.cause)
+    )]
+    Rejected { unit: String, cause: String },
+}
+
 /// `words` begin with the name of Caddy's program.
-pub(super) fn check(host: &RealHost<'_, '_>, unit: &str, words: &[String]) -> Result<()> {
-    let shown = host.run(&["systemctl", "show", "--property", PROPERTIES, "--", unit])?;
+pub fn run(unit: &str, words: &[String]) -> Result<(), CheckError> {
+    let shown = Program::new("systemctl")
+        .args(["show", "--property", PROPERTIES, "--", unit])
+        .run()
+        .map_err(CheckError::Unit)?;
     // `--pipe` would need a D-Bus daemon.
-    let log = tempfile::NamedTempFile::new_in("/run").map_err(about("/run".as_ref()))?;
+    let log = tempfile::NamedTempFile::new_in("/run").map_err(CheckError::Output)?;
     let mut run = Program::new("systemd-run");
     run.args([
         "--quiet",
@@ -45,14 +62,14 @@ pub(super) fn check(host: &RealHost<'_, '_>, unit: &str, words: &[String]) -> Re
     let Err(failure) = run.run() else {
         return Ok(());
     };
-    let output = paths::read_to_string(log.path()).map_err(about(log.path()))?;
+    let output = paths::read_to_string(log.path()).map_err(CheckError::Output)?;
     let cause = last_lines(&output, 1)
         .first()
         .map_or_else(|| failure.to_string(), ToString::to_string);
-    Err(Error::Failed(format!(
-        "Caddy cannot use its files on this host: {}\n  next: correct that; {unit} needs the same variables, modules and directories on every host",
-        crate::shown(&cause)
-    )))
+    Err(CheckError::Rejected {
+        unit: unit.to_owned(),
+        cause,
+    })
 }
 
 /// A build with more modules is often installed beside the package's.
