@@ -26,6 +26,10 @@ def test_a_server_becomes_a_cluster_and_comes_back(engine, directory):
     with servers(directory, engine, 2) as stack:
         first, second = stack.hosts
         place_orders(first, "a", port=order_shop.PORT)
+        address = f"http://127.0.0.1:{order_shop.PORT}"
+        first.sh(f"basic-agent doctor --snapshot /run/facts --app-url {address}")
+        facts = first.sh("cat /run/facts")
+        assert "shop.service" in facts and "shop:secret" not in facts
         before = snapshot(first)
         with visitor(first, order_shop.PORT) as visits:
             stack.form_cluster()

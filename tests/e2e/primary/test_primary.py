@@ -3,12 +3,14 @@
 import json
 import os
 import random
+import shutil
 import signal
 from contextlib import ExitStack, closing
+from pathlib import Path
 
 import pytest
 
-from harness import faults
+from harness import engines, faults
 from harness.engines import OWN_PREFIX, SERVERS, dump
 from harness.faults.primary import CRASHES, inflict, lose_power
 from harness.nodes import ITEMS
@@ -237,6 +239,22 @@ def test_a_server_that_hangs_during_its_start_is_ended(managed):
     host.stop()
     assert "was still starting and does not stop" in host.agent.log.read_text()
     assert server.pid not in host.network.pids()
+
+
+@pytest.mark.engines("mariadb")
+def test_a_copy_succeeds_once_the_writer_has_mariadb_backup(managed):
+    writer, joiner, _ = managed
+    program = Path(engines.program("mariadb", "mariadb-backup")).resolve()
+    placeholder = writer.directory / "mariadb-backup"
+    placeholder.touch()
+    writer.mount({str(program): placeholder})
+    managed.start(*ITEMS, "CREATE TABLE photos (rating FLOAT)", nodes=1)
+    server = writer.store.server().pid
+    joiner.start()
+    joiner.wait_problem("install mariadb-backup")
+    shutil.copy(program, placeholder)
+    managed.wait_redundant([writer, joiner])
+    assert writer.store.server().pid == server
 
 
 @pytest.mark.soak

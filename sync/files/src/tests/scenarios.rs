@@ -1,9 +1,10 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::{Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown, symlink};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
@@ -502,4 +503,18 @@ async fn a_transfer_from_a_slow_node_does_not_hold_up_the_same_file_from_a_quick
     });
     let outcome = timeout(TIMEOUT / 3, cluster.upload(0, "video", "video")).await;
     assert_eq!(outcome, Ok(Outcome::Replicated));
+}
+
+#[test]
+fn certbots_lock_is_no_omission_of_a_backup() {
+    let omitted = |patterns: &[&str]| {
+        let mut config = Config::new(BTreeMap::new(), PathBuf::new());
+        config.ignore = patterns.iter().map(ToString::to_string).collect();
+        crate::archive::Settings::new(&config, None).ignored_files()
+    };
+    assert_eq!(omitted(&[".certbot.lock"]), None);
+    assert_eq!(
+        omitted(&[".certbot.lock", "*.tmp"]).unwrap(),
+        "files that match [app] ignore: *.tmp"
+    );
 }

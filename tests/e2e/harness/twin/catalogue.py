@@ -79,6 +79,8 @@ FAULTS = {
     "app-shows-installer": Fault(app.settings_missing, Uses.WRITER, _recovers(25), 30),
     "standby-pages-fail": Fault(app.standby_pages_fail, Uses.EVERYTHING, STAYS, 45),
     "standby-nginx-hangs": Fault(host.nginx_hangs_before_failover, Uses.WRITER_HOST, _recovers(15)),
+    "standby-database-hangs": Fault(host.standby_database_hangs, Uses.REDUNDANCY, STAYS, 50),
+    "standby-redis-hangs": Fault(host.standby_redis_hangs, Uses.REDUNDANCY, STAYS, 40),
     "writer-agent-hangs": Fault(host.agent_hangs, Uses.WRITER_HOST, MAY_MOVE, host.WATCHDOG + 18),
     "writer-agent-stopped": Fault(host.agent_stopped, Uses.WRITER_HOST, MAY_MOVE),
     "writer-settings-typo": Fault(host.settings_typo, Uses.WRITER_HOST, MAY_MOVE),

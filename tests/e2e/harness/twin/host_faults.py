@@ -100,6 +100,24 @@ def agent_hangs(scene: Scene) -> Iterator[None]:
                 scene.report.violation(f"the hung agent of {writer.name} was not restarted")
 
 
+def standby_database_hangs(scene: Scene) -> Injection:
+    """PostgreSQL goes on serving its open connections, so only a new login shows the fault."""
+    return _restarted_while_hung(scene, "database")
+
+
+def standby_redis_hangs(scene: Scene) -> Injection:
+    return _restarted_while_hung(scene, "redis")
+
+
+@contextmanager
+def _restarted_while_hung(scene: Scene, kind: str) -> Iterator[None]:
+    standby = scene.standby
+    with hung(standby, kind) as pids:
+        yield
+        if set(pids) & set(standby.processes(kind)):
+            scene.report.violation(f"the hung {kind} of {standby.name} was not restarted")
+
+
 def agent_stopped(scene: Scene) -> Injection:
     return _without_agent(scene, scene.writer, STOP, START)
 
