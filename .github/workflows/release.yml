@@ -11,14 +11,13 @@ permissions:
 
 jobs:
   package:
-    # The oldest runners, because a binary needs a C library as new as the one that it was built with.
     strategy:
       matrix:
         include:
           - architecture: amd64
-            runner: ubuntu-22.04
+            runner: ubuntu-24.04
           - architecture: arm64
-            runner: ubuntu-22.04-arm
+            runner: ubuntu-24.04-arm
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     steps:
@@ -27,7 +26,9 @@ jobs:
           persist-credentials: false
       - name: Install the Rust version that Cargo.toml names
         run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"
-      - run: scripts/package
+      - uses: mamba-org/setup-micromamba@v2
+      # The binary then runs on RHEL 8 and its relatives too, whatever the runner's own C library is.
+      - run: scripts/package --glibc 2.28
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ matrix.architecture }}
@@ -37,7 +38,7 @@ jobs:
   release:
     if: github.ref_type == 'tag'
     needs: package
-    runs-on: ubuntu-22.04
+    runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
