@@ -361,15 +361,25 @@ impl Supervisor {
         }
         let drained = self.context.forwarded.drain().await;
         let mut launches = Vec::new();
+        let mut stopped = Vec::new();
         for service in services {
-            if let Some(round) = service.restart() {
-                launches.push(async move { await_settled(&service, round, limit).await });
+            match service.restart() {
+                Some(round) => {
+                    launches.push(async move { await_settled(&service, round, limit).await });
+                }
+                None => stopped.push(service),
             }
         }
         // From here on, the life cycles make the requests for an app on the writer wait.
         restarting.take_if(|_| self.context.is_app_on_writer());
         drop(drained);
         join_all(launches).await;
+        // The writer's own services may have begun to start meanwhile, and must not be judged before they are ready.
+        stopped.retain(|service| service.phase() == Phase::Starting);
+        let late = stopped
+            .iter()
+            .map(|service| await_settled(service, 0, limit));
+        let _ = timeout(limit, join_all(late)).await;
         drop(restarting);
         self.status()
     }
