@@ -240,7 +240,7 @@ def test_an_edit_of_a_shared_file_travels_and_a_broken_restart_withholds_nothing
     first.sh(f"sed -i s/third/fourth/ /etc/shop.env; basic-agent handover {second.name}")
     wait(lambda: get(second, "/") == "v1 fourth")
 
-    # The process keeps running, and never listens. A plain nginx would go on serving its other site.
+    # The process runs, and never listens. A plain nginx would go on serving its other site.
     second.sh("sed -i '1i import signal; signal.pause()' /srv/shop/current/shop.py")
     second.sh("systemctl restart shop")
     wait(lambda: "OUTAGE" in second.sh("basic-agent status || true"))

@@ -3,10 +3,8 @@
 import json
 import os
 import random
-import shutil
 import signal
 from contextlib import ExitStack, closing
-from pathlib import Path
 
 import pytest
 
@@ -244,15 +242,13 @@ def test_a_server_that_hangs_during_its_start_is_ended(managed):
 @pytest.mark.engines("mariadb")
 def test_a_copy_succeeds_once_the_writer_has_mariadb_backup(managed):
     writer, joiner, _ = managed
-    program = Path(engines.program("mariadb", "mariadb-backup")).resolve()
-    placeholder = writer.directory / "mariadb-backup"
-    placeholder.touch()
-    writer.mount({str(program): placeholder})
+    writer.store.hide_mariadb_backup()
     managed.start(*ITEMS, "CREATE TABLE photos (rating FLOAT)", nodes=1)
     server = writer.store.server().pid
     joiner.start()
     joiner.wait_problem("install mariadb-backup")
-    shutil.copy(program, placeholder)
+    program = os.path.realpath(engines.program("mariadb", "mariadb-backup"))
+    run("nsenter", "--mount", f"--target={server}", "umount", program)
     managed.wait_redundant([writer, joiner])
     assert writer.store.server().pid == server
 

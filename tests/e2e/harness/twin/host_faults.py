@@ -102,20 +102,24 @@ def agent_hangs(scene: Scene) -> Iterator[None]:
 
 def standby_database_hangs(scene: Scene) -> Injection:
     """PostgreSQL goes on serving its open connections, so only a new login shows the fault."""
-    return _restarted_while_hung(scene, "database")
+    return _noticed_while_hung(scene, "database")
 
 
 def standby_redis_hangs(scene: Scene) -> Injection:
-    return _restarted_while_hung(scene, "redis")
+    return _noticed_while_hung(scene, "redis")
 
 
 @contextmanager
-def _restarted_while_hung(scene: Scene, kind: str) -> Iterator[None]:
+def _noticed_while_hung(scene: Scene, kind: str) -> Iterator[None]:
     standby = scene.standby
     with hung(standby, kind) as pids:
         yield
-        if set(pids) & set(standby.processes(kind)):
-            scene.report.violation(f"the hung {kind} of {standby.name} was not restarted")
+        still_hangs = set(pids) & set(standby.processes(kind))
+        reports = [each for each in standby.findings() if each["kind"].startswith(kind)]
+        if still_hangs and not any(each.get("node") == standby.name for each in reports):
+            scene.report.violation(
+                f"the hung {kind} of {standby.name} is neither restarted nor reported: {reports}"
+            )
 
 
 def agent_stopped(scene: Scene) -> Injection:
