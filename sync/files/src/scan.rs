@@ -122,9 +122,11 @@ impl Tree {
 
         // In this order, a writer that has finished meanwhile shows in the file's state.
         let is_finished = !stat.kind().is_file() || !is_open();
-        let is_unchanged = is_finished && self.root.stat_of(key)? == Some(stat);
+        // A file that ended early was truncated during the read, whatever its length is by now.
+        let is_whole = !stat.kind().is_file() || content.size() == stat.size;
+        let is_unchanged = is_whole && is_finished && self.root.stat_of(key)? == Some(stat);
         // A growing file is copied up to the length that was read.
-        let may_grow = reason == Reason::Overdue || !is_unchanged && is_appended();
+        let may_grow = is_whole && (reason == Reason::Overdue || !is_unchanged && is_appended());
         let mut index = self.index();
         let current = self.root.stat_of(key)?;
         let is_prefix = current.is_some_and(|now| now.inode == stat.inode && now.size >= stat.size);

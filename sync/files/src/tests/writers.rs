@@ -17,15 +17,26 @@ fn open(path: &Path) -> File {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_is_rewritten_under_a_lock_is_never_empty_elsewhere() {
+    check_rewrites(|number| number.to_string()).await;
+}
+
+/// Each version begins with the one before it, so a rewrite looks like an append.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_that_grows_with_each_rewrite_is_never_empty_elsewhere() {
+    check_rewrites(|number| (0..=number / 2).map(|_| 'x').collect()).await;
+}
+
+/// Rewrites a file with its numbered versions, as PHP does with a session, while requests wait for its copy.
+async fn check_rewrites(version: fn(u64) -> String) {
     let cluster = Cluster::start(2).await;
-    cluster.upload(0, "session", "0").await;
+    cluster.upload(0, "session", version(0)).await;
     let path = cluster.root(0).join("session");
     let rewriting = std::thread::spawn(move || {
         for number in 1..=1500 {
             let mut file = open(&path);
             flock(&file, FlockOperation::LockExclusive).unwrap();
             file.set_len(0).unwrap();
-            file.write_all(number.to_string().as_bytes()).unwrap();
+            file.write_all(version(number).as_bytes()).unwrap();
             drop(file);
             std::thread::sleep(Duration::from_micros(number % 7 * 200));
         }
@@ -35,7 +46,7 @@ async fn a_file_that_is_rewritten_under_a_lock_is_never_empty_elsewhere() {
         assert_ne!(cluster.read(1, "session").unwrap(), "");
     }
     cluster.request(0, |_| Ok(())).await;
-    assert_eq!(cluster.read(1, "session").unwrap(), "1500");
+    assert_eq!(cluster.read(1, "session").unwrap(), version(1500));
 }
 
 #[tokio::test]
