@@ -71,6 +71,8 @@ struct Hello {
     leaving: bool,
     known: Option<Agreed>,
     proposal: Option<Record>,
+    /// The sender's [`Members::expected`]. Earlier releases send none.
+    expected: BTreeSet<String>,
     /// It is added when the message is sent, so that the passing of time is no change that must be sent at once.
     beat: Option<Beat>,
 }
@@ -148,6 +150,7 @@ impl Register {
 
     /// Updates the other nodes.
     pub fn set_members(&mut self, members: Members) {
+        self.own.expected.clone_from(&members.expected);
         self.members = members;
     }
 
@@ -318,7 +321,7 @@ impl Register {
             witnesses: witnesses.map(|(node, _)| node.name).collect(),
             unheard: self.unheard().cloned().collect(),
             staying: self.nodes().filter(|(_, hello)| !hello.leaving).count(),
-            removed: self.members.removed.clone(),
+            removed: self.removed().cloned().collect(),
             failure: self.failure.clone(),
             stall: None,
             may_stall: false,
@@ -434,6 +437,14 @@ impl Register {
         (self.members.expected.iter()).filter(|node| !self.peers.contains_key(*node))
     }
 
+    /// The removed nodes that no peer expects. A host may join again under its name, and a peer may learn that first.
+    fn removed(&self) -> impl Iterator<Item = &String> {
+        self.members.removed.iter().filter(|node| {
+            let mut peers = self.peers.values();
+            !peers.any(|(hello, _)| hello.expected.contains(*node))
+        })
+    }
+
     /// Whether the peers have had time to notify this node, after its start, that its state is out of date.
     fn has_listened(&self) -> bool {
         self.unheard().next().is_none() || self.ticks >= LISTENING_TICKS
@@ -482,7 +493,7 @@ impl Register {
         let (mut lost, connected) = (0, self.quorum().connected);
         for voter in known.voters.difference(&connected) {
             let is_replaced = connected.iter().any(|node| node.name == voter.name);
-            if !is_replaced && !self.members.removed.contains(&voter.name) {
+            if !is_replaced && !self.removed().any(|node| *node == voter.name) {
                 return;
             }
             lost += 1;

@@ -24,6 +24,8 @@ pub struct Host<M: Model> {
     /// `None` while it is stopped, and during its own step.
     pub agent: Option<Agent<M>>,
     pub membership: Membership,
+    /// The hosts that have joined again, and that this one still takes for removed.
+    pub stale_removals: BTreeSet<usize>,
     pub is_frozen: bool,
     pub is_drained: bool,
     /// The agent is an old release, without the newer fields of reports and `Hello`.
@@ -115,6 +117,7 @@ impl<M: Model> Host<M> {
             files: M::Files::default(),
             agent: None,
             membership: Membership::Expected,
+            stale_removals: BTreeSet::new(),
             is_frozen: false,
             is_drained: false,
             is_old: false,
@@ -241,7 +244,14 @@ impl<M: Model> World<M> {
             }
             let others = |wanted| {
                 let hosts = self.hosts.iter().filter(|host| index(&host.name) != at);
-                let hosts = hosts.filter(|host| host.membership == wanted);
+                let seen = |host: &Host<M>| {
+                    let is_stale = self.hosts[at].stale_removals.contains(&index(&host.name));
+                    match is_stale {
+                        true => Membership::Removed,
+                        false => host.membership,
+                    }
+                };
+                let hosts = hosts.filter(|host| seen(host) == wanted);
                 hosts.map(|host| host.name.clone()).collect()
             };
             agent.register.set_members(Members {

@@ -297,6 +297,31 @@ fn after_most_voters_were_removed_the_cluster_names_the_member_that_it_still_nee
 }
 
 #[test]
+fn a_node_that_missed_the_return_of_removed_voters_does_not_replace_them() {
+    for seed in SEEDS {
+        let mut world = World::new(seed, 5);
+        let group = |world: &World| {
+            world
+                .quorum()
+                .unwrap()
+                .record
+                .as_ref()
+                .unwrap()
+                .version
+                .group
+        };
+        let before = group(&world);
+        world.hosts[0].stale_removals = (2..5).collect();
+        world.cut = (2..5).flat_map(|at| [(0, at), (at, 0)]).collect();
+        world.run(seconds(10));
+        world.hosts[0].stale_removals.clear();
+        world.recover();
+        world.assert_correct(seed);
+        assert_eq!(group(&world), before, "{seed}");
+    }
+}
+
+#[test]
 fn nobody_replaces_a_writer_that_wrote_alone() {
     let mut world = World::new(1, 3);
     world.isolate(1);
