@@ -216,6 +216,25 @@ def test_a_database_that_the_app_never_creates_is_reported(hosts):
     host.wait_problem("unused.db has no tables")
 
 
+def test_a_writer_that_is_cut_off_runs_no_due_time_that_its_successor_would_repeat(hosts):
+    first, second, _ = hosts
+    for host in hosts:
+        job = {"command": ["true"], "schedule": "* * * * * *", "catch_up": True}
+        host.settings["jobs.tick"] = job
+    hosts.start(*ITEMS)
+    wait(lambda: any(run["outcome"] == "succeeded" for run in first.runs("tick")))
+
+    def history_after_failover():
+        runs = second.runs("tick")
+        assert runs[0]["node"] != first.name
+        return runs
+
+    with hosts.isolating(first):
+        known = [run["due"] for run in wait(history_after_failover) if run["node"] == first.name]
+        ran = [run["due"] for run in first.runs("tick") if run["outcome"] == "succeeded"]
+    assert max(ran) in known
+
+
 def test_a_due_time_without_a_writer_is_made_up_or_recorded_as_skipped(agents):
     node = agents[0]
     for name in "late", "skipped":

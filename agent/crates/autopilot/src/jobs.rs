@@ -17,7 +17,7 @@ use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::{Records, Table};
 use basic_agent_control::rpc::Rpc;
 use basic_directories::Directories;
-use basic_membership::Cluster;
+use basic_membership::{Cluster, Member};
 use basic_os::pace;
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -39,6 +39,8 @@ const RUN: &str = "jobs.run";
 const RUNS_MAX: usize = 20;
 /// A scheduled run is not interrupted before it is this old, so that a handover does not cost a short one.
 const RUN_GRACE: Duration = Duration::from_secs(3);
+/// How long a run waits for the other nodes to store its record. A writer that is cut off has lost its lease by then.
+const COPY_TIMEOUT: Duration = Duration::from_secs(4);
 /// The wall clock is read this often, because it may be set.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// As in cron, a clock that is set back further has been corrected, and the schedule follows it at once.
@@ -311,7 +313,7 @@ impl Jobs {
             (run.node, run.started) = (self.cluster.identity().id.to_string(), now());
             (run.due, run.ended) = (Some(due.to_string()), Some(now()));
             run.outcome = JobOutcome::Skipped;
-            self.record(name, &run, false).await;
+            self.record(name, &run, false, 0).await;
         }
         loop {
             entry.state.send_replace(State::Waiting);
@@ -364,8 +366,12 @@ impl Jobs {
         run.due = due.map(|due| due.to_string());
         run.outcome = JobOutcome::Running;
         let began = Timestamp::now();
-        self.record(name, &run, false).await;
         let stop = CancellationToken::new();
+        // The next writer would repeat a due time of which it has no record.
+        let copies = due.map_or(0, |_| self.copies_for_majority());
+        if !self.record(name, &run, false, copies).await && copies > 0 && over.is_cancelled() {
+            stop.cancel();
+        }
         let mut is_updating = self.app.context.is_updating.subscribe();
         if service.has_schedule() && *is_updating.borrow() {
             info!(job = name, "a job waits for this node's update");
@@ -414,7 +420,7 @@ impl Jobs {
             .and_then(|(due, settings)| settings.due_after(due.max(began)))
             .is_some_and(|next| next <= Timestamp::now());
         info!(job = name, outcome = ?run.outcome, exit_code = run.exit_code, "a job has ended");
-        self.record(name, &run, true).await;
+        self.record(name, &run, true, 0).await;
         ending
     }
 
@@ -440,8 +446,18 @@ impl Jobs {
             .unwrap_or_default()
     }
 
-    /// A store that refuses writes has findings of its own, and must not stop the jobs.
-    async fn record(&self, name: &str, run: &JobRun, has_ended: bool) {
+    /// How many other nodes make a majority with this one. Those that have been gone for long have elected nobody.
+    fn copies_for_majority(&self) -> usize {
+        let members = self.cluster.members();
+        let may_elect = |member: &&Member| {
+            member.is_present() || member.since.elapsed().is_ok_and(|age| age < COPY_TIMEOUT)
+        };
+        members.iter().filter(may_elect).count() / 2
+    }
+
+    /// Returns whether that many other nodes have the record. A store that refuses writes has findings of its own, and
+    /// must not stop the jobs.
+    async fn record(&self, name: &str, run: &JobRun, has_ended: bool, copies: usize) -> bool {
         let mut runs = self.history(name);
         runs.retain(|other| {
             !has_ended || (&other.node, &other.started) != (&run.node, &run.started)
@@ -454,9 +470,13 @@ impl Jobs {
         }
         runs.insert(0, run.clone());
         runs.truncate(RUNS_MAX);
-        let stored = timeout(CALL_TIMEOUT, self.records.put(HISTORY, name, &runs)).await;
-        if !matches!(stored, Ok(Ok(()))) {
-            warn!(?stored, job = name, "cannot store a job's run");
+        let storing = (self.records).put_with_copies(HISTORY, name, &runs, copies, COPY_TIMEOUT);
+        match timeout(CALL_TIMEOUT, storing).await {
+            Ok(Ok(is_copied)) => is_copied,
+            stored => {
+                warn!(?stored, job = name, "cannot store a job's run");
+                false
+            }
         }
     }
 

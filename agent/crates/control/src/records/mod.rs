@@ -328,6 +328,24 @@ impl Records {
         self.write(batch).await
     }
 
+    /// Like [`Records::put`], and waits up to `limit` until that many other nodes have stored it. Returns whether they have.
+    ///
+    /// # Errors
+    /// [`RecordError`].
+    #[doc(hidden)]
+    pub async fn put_with_copies<T: Serialize>(
+        &self,
+        table: Table,
+        key: &str,
+        value: &T,
+        copies: usize,
+        limit: Duration,
+    ) -> Result<bool, RecordError> {
+        let operations = Batch::default().put(table, key, value)?.into_operations();
+        let acks = AckTarget::Peers(copies);
+        Ok(self.replica.write(operations, acks, limit).await?.complete)
+    }
+
     /// Deletes a record, and returns whether it existed.
     ///
     /// # Errors
