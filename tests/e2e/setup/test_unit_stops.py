@@ -92,3 +92,21 @@ def test_a_restart_gives_workers_the_time_that_systemd_would_and_logs_a_kill(wri
     log = writer.sh("basic-agent logs --source agent").splitlines()
     [warning] = [line for line in log if "did not stop in time" in line]
     assert "deaf" in warning
+
+
+def test_systemd_restarts_no_unit_on_half_installed_code(writer):
+    """The broken release is in a crash loop when the rollback's script begins."""
+    writer.write("/srv/update", "echo half >release; sleep 2; echo $1 >release\n")
+    writer.write(
+        "/srv/start",
+        "cat release >>/srv/launches; ! grep broken release || exit 1\n"
+        f"exec python3 /mnt/apps/slow_app.py {SHOP}\n",
+    )
+    writer.sh("cd /srv; touch launches; echo v0 >shop/release; chown -R nobody launches shop")
+    drop_in(writer, "shop", "ExecStart=", "ExecStart=sh /srv/start", "StartLimitInterval=0")
+    writer.write("/run/table", '[deploy]\nupdate = ["sh", "/srv/update"]\nobserve = "200ms"\n')
+    writer.sh("cat /run/table >>/etc/basic-agent/basic-agent.toml; systemctl restart basic-agent")
+    wait(writer.sh, "basic-agent apps | grep -w running")
+    writer.sh("basic-agent deploy v1")
+    assert "v1 is back" in writer.sh("basic-agent deploy broken 2>&1", code=1)
+    assert set(writer.sh("cat /srv/launches").split()) - {"v0"} == {"v1", "broken"}

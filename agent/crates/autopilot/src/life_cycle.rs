@@ -187,6 +187,12 @@ impl LifeCycle {
         self.exit.as_deref()
     }
 
+    /// Whether it has exited, and no process has worked since. Without checks, only time shows that one works.
+    pub(crate) fn keeps_exiting(&self, now: Instant) -> bool {
+        let is_unproven = !self.is_checked && self.exits > 0 && !self.is_stable(now);
+        is_unproven || self.exit.is_some() && !self.checks.has_responded
+    }
+
     /// Why it is starting or failing, as far as that is known.
     pub(crate) fn cause(&self) -> Option<String> {
         let closed = self.opening.as_ref().map(|opening| &opening.cause);

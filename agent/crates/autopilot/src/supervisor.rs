@@ -339,6 +339,14 @@ impl Supervisor {
         }
     }
 
+    /// Holds all launches until `is_updating` is cleared, and stops what would otherwise load half of an update.
+    pub(crate) async fn begin_update(&self) {
+        self.context.is_updating.send_replace(true);
+        self.stop_leftover_units().await;
+        let services = Vec::from_iter(self.all());
+        join_all(services.iter().map(|service| service.end_crash_loop())).await;
+    }
+
     /// Stops everything for good.
     pub(crate) async fn stop(&self) {
         let _drained = self.context.forwarded.drain().await;

@@ -58,7 +58,7 @@ impl Deployments {
         }
         supervisor.await_held().await;
         drop(supervisor.context.forwarded.drain().await);
-        supervisor.context.is_updating.send_replace(true);
+        supervisor.begin_update().await;
         let written = writing.await;
         supervisor.context.is_updating.send_replace(false);
         written?;

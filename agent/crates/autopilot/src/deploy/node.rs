@@ -408,9 +408,7 @@ impl Deployments {
             version = deployment.version,
             "installing a version of the app"
         );
-        let context = &self.parts.apps.supervisor().context;
-        context.is_updating.send_replace(true);
-        self.parts.apps.supervisor().stop_leftover_units().await;
+        self.parts.apps.supervisor().begin_update().await;
         let saved = self.by_hand.save().await;
         saved
             .map_err(|error| format!("cannot save the changes that were made by hand: {error}"))?;

@@ -20,6 +20,8 @@ const GUARD_INTERVAL: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Requests may be waiting while systemd restarts the unit.
 const POLL_INTERVAL_DOWN: Duration = Duration::from_millis(500);
+/// systemd restarts a unit after 100 ms by default.
+const POLL_INTERVAL_UPDATING: Duration = Duration::from_millis(50);
 const JOURNAL_RETRY: Duration = Duration::from_secs(30);
 /// The largest `stop_timeout`.
 const STOP_TIMEOUT_MAX: Duration = Duration::from_secs(600);
@@ -88,7 +90,12 @@ impl Service {
             let mut validity = Validity::begin(POLL_INTERVAL);
             self.observe_unit(&mut validity).await;
             // One change of state comes as several signals.
-            sleep(POLL_INTERVAL_DOWN).await;
+            let pause = if *self.context.is_updating.borrow() {
+                POLL_INTERVAL_UPDATING
+            } else {
+                POLL_INTERVAL_DOWN
+            };
+            sleep(pause).await;
             tokio::select! {
                 () = validity.end() => {}
                 () = self.until(|state| !state.life.is_up() || state.unit_run.is_none()) => {}
@@ -116,12 +123,15 @@ impl Service {
             restarts: found.get("NRestarts").parse().unwrap_or(0),
             is_between_runs: awaits_restart && !has_crashed,
         };
+        let mut has_exited = awaits_restart;
         self.update(|state| {
             if state.process != ProcessState::Starting {
+                has_exited = false;
                 return;
             }
             let now = Instant::now();
             if let Some(known) = state.unit_run.replace(seen.clone()) {
+                has_exited |= seen.restarts > known.restarts;
                 if state.life.is_up() && (!is_up || known.invocation != seen.invocation) {
                     state.life.lose(now);
                 }
@@ -145,6 +155,24 @@ impl Service {
             }
             state.pid = found.get("MainPID").parse().ok().filter(|pid| *pid > 0);
         });
+        // systemd's `Restart=` knows nothing of an update. The next launch of the agent waits for its end.
+        if has_exited && *self.context.is_updating.borrow() {
+            self.restart();
+        }
+    }
+
+    /// Stops a unit that systemd keeps restarting, before the code changes under it.
+    pub(crate) async fn end_crash_loop(&self) {
+        if self.unit().is_none() || self.has_schedule {
+            return;
+        }
+        self.look_at_unit().await;
+        if self.state.borrow().life.keeps_exiting(Instant::now()) {
+            self.restart();
+        }
+        // A new round begins once the last one's process is gone.
+        self.until(|state| state.round.as_ref().is_none_or(|it| !it.is_cancelled()))
+            .await;
     }
 
     /// Copies the unit's journal to the log store.
