@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_api_types::candidacy::{ConditionKind, Duty, NodeCondition, Rank, candidacy};
+use basic_agent_api_types::candidacy::{
+    ConditionKind, Duty, NodeCondition, Rank, Symptom, candidacy,
+};
 use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, HostPort, RunOn, Settings};
 use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_control::records::Records;
@@ -263,12 +265,18 @@ fn inform(
             "a restore has not finished",
         ));
     }
+    let is_hang = |condition: &NodeCondition| {
+        condition.kind == ConditionKind::AppFailing && condition.symptom == Some(Symptom::Silent)
+    };
     let verdict = candidacy(&own, duty);
     let host = HostReport {
         is_second_choice: verdict.rank == Rank::SecondChoice,
         is_out_of_rotation: candidacy(&own, Duty::Rows).rank < Rank::Fit,
         is_impaired: duty == Duty::Database && own.iter().any(NodeCondition::impairs_requests),
         is_lossy: has(&own, ConditionKind::PacketLoss),
+        has_hung_app: duty == Duty::Site
+            && has(&own, ConditionKind::PagesFail)
+            && own.iter().any(is_hang),
         lacks_storage: has(&own, ConditionKind::FilesNotStored),
         is_unwritable: has(&own, ConditionKind::FilesUnwritable),
         lagging: directories

@@ -406,7 +406,8 @@ impl Reconciler {
         let primary = &self.primary;
         loop {
             primary.until(|view| view.successor().is_some()).await;
-            let _ = timeout(REQUESTS_MAX, primary.until(View::have_requests_ended)).await;
+            let limit = primary.view().requests_limit(REQUESTS_MAX);
+            let _ = timeout(limit, primary.until(View::have_requests_ended)).await;
             if primary.view().successor().is_some() {
                 break;
             }

@@ -374,7 +374,8 @@ impl Reconciler {
         } else {
             TRANSACTIONS_MAX
         };
-        let _ = timeout(limit, primary.until(View::have_requests_ended)).await;
+        let of_requests = primary.view().requests_limit(limit);
+        let _ = timeout(of_requests, primary.until(View::have_requests_ended)).await;
         let waited = began.elapsed();
         primary.update(|view| view.local.processes = Processes::Stopping);
         let stopping = primary.until(|view| !view.app_runs);

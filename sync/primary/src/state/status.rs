@@ -91,6 +91,9 @@ pub struct HostReport {
     /// It loses many packets to the other nodes.
     #[serde(skip)]
     pub is_lossy: bool,
+    /// It runs the site's only app, which has stopped responding.
+    #[serde(skip)]
+    pub has_hung_app: bool,
     /// The other nodes that lack files of this one, and that its responses do not wait for.
     pub lagging: std::collections::BTreeSet<String>,
 }

@@ -389,6 +389,17 @@ impl View {
         Some(&self.record()?.successor()?.name)
     }
 
+    /// How long a handover waits for [`View::have_requests_ended`]. A hung app finishes none, and meanwhile the visitors
+    /// wait even for the web server's static files.
+    pub(crate) fn requests_limit(&self, usual: Duration) -> Duration {
+        const HUNG_REQUESTS_MAX: Duration = Duration::from_millis(500);
+        if self.host.has_hung_app {
+            usual.min(HUNG_REQUESTS_MAX)
+        } else {
+            usual
+        }
+    }
+
     /// Whether every proxy has heard of the handover, and has no request at this writer's app.
     pub(crate) fn have_requests_ended(&self) -> bool {
         let version = self.record().map(|record| record.version);
