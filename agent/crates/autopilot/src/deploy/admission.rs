@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use basic_agent_api_types::candidacy::Rank;
 use basic_agent_api_types::deploy::SkippedNode;
 
 use super::DeployError;
 use crate::rollout::protocol::Fitness;
+use crate::rollout::standing::Standing;
 
 const VERSION_BYTES_MAX: usize = 200;
 
@@ -16,8 +16,7 @@ pub(crate) struct Candidate {
     pub(crate) node: String,
     pub(crate) is_witness: bool,
     pub(crate) is_serving: bool,
-    /// Its rank as the writer, by the conditions that no new version ends.
-    pub(crate) rank: Rank,
+    pub(crate) standing: Standing,
     pub(crate) response: Response,
 }
 
@@ -87,7 +86,8 @@ pub(crate) fn admit(
             admission.unchecked.push(node.clone());
         }
         let has_visitors = [!fitness.is_withdrawn, candidate.is_serving];
-        let rank = ((fitness.is_writer, Reverse(candidate.rank)), has_visitors);
+        let rank = Reverse(candidate.standing.lasting_rank());
+        let rank = ((fitness.is_writer, rank), has_visitors);
         ranked.push(((rank, node), fitness.trial_timeout));
     }
     if !changes.is_empty() && !overwrites {
@@ -138,6 +138,8 @@ fn require_majority(candidates: &[Candidate]) -> Result<(), DeployError> {
 
 #[cfg(test)]
 mod tests {
+    use basic_agent_api_types::candidacy::{ConditionKind, Duty, NodeCondition};
+
     use super::*;
 
     fn candidate(node: &str, response: Response) -> Candidate {
@@ -145,10 +147,11 @@ mod tests {
             node: node.to_owned(),
             is_witness: node == "witness",
             is_serving: false,
-            rank: if node == "drained" {
-                Rank::LastResort
-            } else {
-                Rank::Fit
+            standing: Standing {
+                conditions: Vec::from_iter(
+                    (node == "drained").then(|| NodeCondition::new(ConditionKind::Drained, "")),
+                ),
+                duty: Duty::Site,
             },
             response,
         }

@@ -257,11 +257,7 @@ impl Deployments {
         Candidate {
             is_witness: member.metadata.labels.contains_key(WITNESS_LABEL),
             is_serving: self.parts.apps.is_serving(&node),
-            rank: self
-                .parts
-                .rollouts
-                .candidacy(&node, |kind| !kind.makes_unhealthy())
-                .rank,
+            standing: self.parts.rollouts.standing(&node),
             node,
             response,
         }

@@ -359,11 +359,8 @@ impl Proofs {
             .try_acquire()
             .map_err(|_| "it is being tested already")?;
         // That is no fault of the host, so it is not recorded as one.
-        let verdict = self
-            .parts
-            .rollouts
-            .candidacy(self.own_id(), |kind| kind == ConditionKind::Drained);
-        if let Some(drained) = verdict.reason {
+        let standing = self.parts.rollouts.standing(self.own_id());
+        if let Some(drained) = standing.condition(ConditionKind::Drained) {
             return Err(drained.clause());
         }
         let causes = self.visit(baseline).await.err().unwrap_or_default();

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::candidacy::ConditionKind;
-use basic_agent_api_types::candidacy::Rank;
 use basic_agent_api_types::jobs::WriterStatus;
 use basic_membership::Member;
 use futures_util::StreamExt as _;
@@ -161,29 +160,23 @@ impl Rollouts {
         let (Ok(fitness), Ok(Ok(services))) = tokio::join!(self.fitness(&member), services) else {
             return Seen::Silent;
         };
-        let obstacle = |counts| {
-            let verdict = self.candidacy(node, counts);
-            verdict
-                .reason
-                .filter(|_| verdict.rank == Rank::LastResort)
-                .map(|reason| reason.clause())
-        };
+        let standing = self.standing(node);
         // A new version can repair such a host only if its code is what differs.
-        let other_code = self.candidacy(node, |kind| kind == ConditionKind::CodeDiffers);
+        let other_code = standing.condition(ConditionKind::CodeDiffers);
         // The node's condition does not tell, because it reports none during a deployment or as the only standby.
         let Ok(has_failed) = crate::proof::has_failed(&self.parts.records, &member) else {
             return Seen::Silent;
         };
         let is_writer = self.parts.writer.status().status.report.writer.as_deref() == Some(node);
-        let failed_test = (has_failed && !is_writer && other_code.reason.is_none()).then(|| {
+        let failed_test = (has_failed && !is_writer && other_code.is_none()).then(|| {
             "it has failed `basic-agent handover --test`; repair it and repeat that test, or stop its agent".to_owned()
         });
         let is_used = member.weight() > 0 && !member.directive.drain;
         Seen::Up(Box::new(Report {
             fitness,
             services,
-            obstacle: obstacle(|_| true),
-            lasting_obstacle: obstacle(|kind| !kind.makes_unhealthy()).or(failed_test),
+            obstacle: standing.obstacle(),
+            lasting_obstacle: standing.lasting_obstacle().or(failed_test),
             is_in_rotation: apps.is_serving(node) || !is_used,
         }))
     }

@@ -6,6 +6,7 @@
 //! - `machine`: the order of one rollout's steps, its verdict and its undo.
 //! - `cover`: whether a node may stop now. Each node asks that for itself, so it also holds between two rollouts, and for
 //!   a node that returns to a version without a coordinator.
+//! - `standing`: which nodes can take over the visitors, by their candidacy.
 //!
 //! `driver` runs a machine in an agent, and [`command`] in a command that must outlive the agents' restarts. `turns` asks
 //! the other nodes for cover. `files` restarts a node for a shared file, and `settings` for its changed services.
@@ -19,13 +20,14 @@ pub(crate) mod protocol;
 mod settings;
 #[cfg(test)]
 mod simulation;
+pub(crate) mod standing;
 mod turns;
 
 use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use basic_agent_api_types::candidacy::{Candidacy, ConditionKind, NodeCondition, candidacy};
+use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_agent_wiring::reload::Reloader;
@@ -36,6 +38,7 @@ use tokio::time::sleep;
 pub use self::cover::{Cover, Purpose};
 pub use self::machine::Kind;
 pub use self::protocol::{END_TURN, Step, TAKE_TURN, TurnRequest};
+use self::standing::Standing;
 use crate::apps::Apps;
 use crate::context::Context;
 
@@ -103,19 +106,19 @@ impl Rollouts {
         Arc::strong_count(&self.entries) > 1 || self.turns.is_lent()
     }
 
-    /// How `node` would do as the writer, by those of its conditions that count.
-    pub(crate) fn candidacy(&self, node: &str, counts: fn(ConditionKind) -> bool) -> Candidacy {
+    /// How `node` would do as the writer.
+    pub(crate) fn standing(&self, node: &str) -> Standing {
         let writer = &self.parts.writer;
         let mut candidates = writer.candidates(&writer.status().status).into_iter();
-        let mut conditions = match candidates.find(|candidate| candidate.node == node) {
+        let conditions = match candidates.find(|candidate| candidate.node == node) {
             Some(candidate) => candidate.conditions,
             None => vec![NodeCondition::new(
                 ConditionKind::Unreachable,
                 "it is unreachable",
             )],
         };
-        conditions.retain(|condition| counts(condition.kind));
-        candidacy(&conditions, writer.duty())
+        let duty = writer.duty();
+        Standing { conditions, duty }
     }
 
     pub(crate) fn member(&self, node: &str) -> Option<Member> {

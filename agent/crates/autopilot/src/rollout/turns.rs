@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::app_reason::AppReason;
 use basic_agent_api_types::autopilot::Phase;
-use basic_agent_api_types::candidacy::{ConditionKind, Rank};
 use basic_agent_config::WITNESS_LABEL;
 use basic_membership::Member;
 use futures_util::future::join_all;
@@ -239,16 +238,7 @@ impl Rollouts {
     async fn confirm_serving(&self, member: &Member) -> Presence {
         let node = member.id.as_str();
         if self.context().is_app_on_writer() {
-            let verdict = self.candidacy(node, |_| true);
-            return match verdict
-                .reason
-                .filter(|_| verdict.rank == Rank::LastResort)
-                .map(|reason| reason.kind)
-            {
-                None => Presence::Serving,
-                Some(ConditionKind::NotInSync | ConditionKind::Updating) => Presence::Returning,
-                Some(_) => Presence::Absent,
-            };
+            return self.standing(node).presence();
         }
         // While `run_on` is being changed, a node that has the new value stands by, and no wait would make it serve.
         let app = &member.metadata.app;

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::files::{FileListener, ListenerKind};
+use basic_agent_api_types::files::ListenerKind;
 use basic_agent_config::{CommandLine, FileSettings, ReloadSignal};
 use basic_agent_control::os::subprocess::CommandHook;
 use basic_balancer::probe::{AppState, Probe, ProbeConfig, ProbeHandle, ProbeOptions};
@@ -21,6 +21,8 @@ use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+use super::follow::witness;
+use super::order::{self, REPEATS_MAX, Turn};
 use super::swap::Swap;
 use super::{FileId, Files, Follower, Phase, Released};
 
@@ -34,9 +36,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const EDIT_POLL: Duration = Duration::from_secs(10);
 /// How long a node waits for the restarts of the others.
 const RESTARTS_MAX: Duration = Duration::from_secs(600);
-
-/// How often a trial is repeated that a failover has interrupted. More would mean that the version causes them.
-const REPEATS_MAX: u32 = 2;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
@@ -82,18 +81,6 @@ pub enum RestartFailure {
     /// Clearly more of its responses are errors than before.
     #[error("{0}")]
     Erring(String),
-}
-
-/// When a node restarts with a new version of a file.
-#[derive(Clone, Copy, Debug, PartialEq)]
-#[doc(hidden)]
-pub enum Turn {
-    /// The app runs only here, so only this node can try the version.
-    First,
-    /// The app runs on all nodes, which follow one another.
-    InOrder,
-    /// The app runs on another node.
-    AfterAnother,
 }
 
 /// A delivery with what its released type cannot hold.
@@ -249,8 +236,8 @@ impl Courier {
             matches!(failure, Failure::Write(..)) || self.files.phase() == Phase::Applying
         });
         let deferred = matches!(outcome, Ok(true));
-        // A node that got no requests may have applied the version without noticing such errors.
-        let is_conclusive = matches!(outcome, Err(Failure::Erring(_)));
+        let turn = self.restart.as_ref().map(|restart| (restart.turn)());
+        let is_conclusive = order::is_conclusive(turn, matches!(outcome, Err(Failure::Erring(_))));
         follower
             .report_with(
                 outcome.map(drop).map_err(|failure| failure.to_string()),
@@ -324,21 +311,11 @@ impl Courier {
                 others.retain(|other| {
                     history.released_to(&other.node) == history.released_to(files.node())
                 });
-                let has_applied = |other: &FileListener| other.version.as_deref() == Some(version);
-                let is_later = |other: &FileListener| other.node.as_str() > files.node();
-                // A restart takes its node out of rotation by itself.
-                match turn() {
-                    None | Some(Turn::AfterAnother) if others.iter().any(has_applied) => {
-                        return false;
-                    }
-                    None if others.iter().all(is_later) => return true,
-                    Some(Turn::InOrder)
-                        if others.iter().all(|it| has_applied(it) || is_later(it)) =>
-                    {
-                        return false;
-                    }
-                    Some(Turn::First) => return false,
-                    _ => {}
+                let others = Vec::from_iter(others.iter().map(|other| witness(other, version)));
+                let turn = turn();
+                if order::may_apply(files.node(), turn, &others) {
+                    // A restart takes its node out of rotation by itself.
+                    return turn.is_none() && !order::is_proven(&others);
                 }
                 sleep(TURN_POLL).await;
             }

@@ -14,6 +14,7 @@ use tokio::time::{interval, sleep};
 use tracing::warn;
 
 use super::history::number;
+use super::order::{self, Witness};
 use super::{CALL_TIMEOUT, FileError, FileId, Files, Phase, Released, VERSIONS};
 
 pub(super) const LISTENERS: &str = "config.listeners";
@@ -82,8 +83,8 @@ impl Follower {
         if let (Some(error), Some(version)) = (&error, &self.version) {
             warn!(file = %id, version, error, "cannot apply a shared file");
             let others = files.witnesses(id, self.kind).await;
-            let is_applied = others.iter().any(|other| other.version == self.version);
-            unproven = self.is_fresh() && (is_conclusive || !is_applied);
+            let others = Vec::from_iter(others.iter().map(|other| witness(other, version)));
+            unproven = self.is_fresh() && order::aborts(is_conclusive, &others);
             files
                 .abort(id, version, format!("{}: {error}", files.node()), unproven)
                 .await;
@@ -130,6 +131,13 @@ impl Follower {
             }
             (progress.reported, progress.error) = (self.version.clone(), error);
         }
+    }
+}
+
+pub(super) fn witness<'a>(listener: &'a FileListener, version: &str) -> Witness<'a> {
+    Witness {
+        node: &listener.node,
+        has_applied: listener.version.as_deref() == Some(version),
     }
 }
 

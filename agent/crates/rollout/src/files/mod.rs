@@ -10,6 +10,8 @@ mod error;
 mod follow;
 mod history;
 mod monitor;
+#[doc(hidden)]
+pub mod order;
 mod pid_file;
 mod publish;
 mod read;
@@ -37,11 +39,13 @@ use tokio::sync::{Mutex, watch};
 pub use basic_agent_api_types::files::FileId;
 pub use delivery::Delivery;
 #[doc(hidden)]
-pub use delivery::{Restart, RestartFailure, Turn};
+pub use delivery::{Restart, RestartFailure};
 #[doc(hidden)]
 pub use edits::EditError;
 pub use error::FileError;
 pub use follow::Follower;
+#[doc(hidden)]
+pub use order::Turn;
 pub use publish::{Draft, Precondition};
 pub use read::Released;
 pub use syntax::{SyntaxError, parse_env};

@@ -37,7 +37,7 @@ pub(crate) struct Report {
     pub(crate) fitness: Fitness,
     /// Its app, services and jobs.
     pub(crate) services: Vec<ServiceProcess>,
-    /// Why the election would not let it keep the writer's role, by its candidacy.
+    /// Why it should not get the writer's role now, by its candidacy.
     pub(crate) obstacle: Option<String>,
     /// The same without the conditions that a new version may end.
     pub(crate) lasting_obstacle: Option<String>,

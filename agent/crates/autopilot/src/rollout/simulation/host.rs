@@ -6,14 +6,17 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::autopilot::{Phase, ServiceKind, ServiceProcess};
+use basic_agent_api_types::candidacy::{self, ConditionKind, NodeCondition};
 use basic_agent_api_types::condition::Condition;
 use basic_agent_api_types::deploy::Deployment;
 
+use super::files::{Delivery, File};
 use super::turns::Turn;
 use crate::deploy::history::{self, Disk, Duty};
 use crate::rollout::cover::{Cover, Presence};
 use crate::rollout::machine::{CallId, Report};
 use crate::rollout::protocol::{Fitness, Request, Step};
+use crate::rollout::standing::Standing;
 
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) const TRIAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,6 +59,9 @@ pub(super) struct Host {
     /// The scheduled run that is in progress: when it began, and when it ends.
     pub(super) job: Option<(SystemTime, Instant)>,
     pub(super) is_drained: bool,
+    /// What keeps it from being the writer. Its app still runs.
+    pub(super) unfitness: Option<ConditionKind>,
+    pub(super) delivery: Delivery,
     /// Its update script fails for every version but the first, and so does a change of its settings.
     pub(super) is_faulty: bool,
     /// How many changes of the settings it has.
@@ -69,6 +75,8 @@ pub(super) struct Host {
 #[derive(Debug)]
 pub(super) struct App {
     pub(super) code: Code,
+    /// The shared file that it has read.
+    file: File,
     launched: Instant,
 }
 
@@ -124,6 +132,8 @@ impl Host {
             job: None,
             holds_launches: false,
             is_drained: false,
+            unfitness: None,
+            delivery: Delivery::default(),
             is_faulty: false,
             settings: 0,
             turn: Turn::default(),
@@ -141,6 +151,7 @@ impl Host {
             is_started: false,
             disk: self.disk.take(),
             is_drained: self.is_drained,
+            unfitness: self.unfitness,
             is_faulty: self.is_faulty,
             settings: self.settings,
             ..Self::new(self.name.clone(), placeholder, history)
@@ -157,12 +168,26 @@ impl Host {
         self.is_up && self.is_started && !self.is_withdrawn && !self.is_drained
     }
 
+    pub(super) fn standing(&self, duty: candidacy::Duty) -> Standing {
+        let observed = [
+            (!self.is_up).then_some(ConditionKind::Unreachable),
+            (!self.is_started).then_some(ConditionKind::NotInSync),
+            self.is_withdrawn.then_some(ConditionKind::Updating),
+            self.is_drained.then_some(ConditionKind::Drained),
+            self.unfitness,
+        ];
+        let conditions = (observed.into_iter().flatten())
+            .map(|kind| NodeCondition::new(kind, format!("{kind:?}")))
+            .collect();
+        Standing { conditions, duty }
+    }
+
     /// A standby without an app counts if it could become the writer.
     pub(super) fn can_serve(&self, runs_app: bool, now: Instant) -> bool {
         if runs_app {
             self.serving(now).is_some()
         } else {
-            self.is_eligible()
+            self.is_eligible() && self.unfitness.is_none()
         }
     }
 
@@ -171,27 +196,32 @@ impl Host {
             Presence::Stopping
         } else if !self.is_up || self.is_drained || !self.is_started && self.duty() == Duty::Wait {
             Presence::Absent
-        } else if self.can_serve(runs_app, now) && self.work.is_none() {
+        } else if !runs_app && self.is_eligible() && self.work.is_none() {
+            self.standing(candidacy::Duty::Site).presence()
+        } else if self.serving(now).is_some() && self.work.is_none() {
             Presence::Serving
         } else {
             Presence::Returning
         }
     }
 
-    /// The version whose app takes requests here now.
-    pub(super) fn serving(&self, now: Instant) -> Option<&str> {
-        let is_ready = self.is_eligible() && self.process(now).phase == Phase::Ready;
-        Some(
-            self.app
-                .as_ref()
-                .filter(|_| is_ready)?
-                .code
-                .version
-                .as_str(),
-        )
+    pub(super) fn is_ready(&self, now: Instant) -> bool {
+        self.process(now).phase == Phase::Ready
     }
 
-    pub(super) fn report(&self, is_writer: bool, now: Instant) -> Report {
+    /// The version whose app takes requests here now.
+    pub(super) fn serving(&self, now: Instant) -> Option<&str> {
+        let is_ready = self.is_eligible() && self.is_ready(now);
+        Some(self.behaviour(self.app.as_ref().filter(|_| is_ready)?))
+    }
+
+    /// The app's version, or the bad one like which its shared file makes it behave.
+    fn behaviour<'a>(&self, app: &'a App) -> &'a str {
+        app.file.fault(self.is_faulty).unwrap_or(&app.code.version)
+    }
+
+    pub(super) fn report(&self, is_writer: bool, duty: candidacy::Duty, now: Instant) -> Report {
+        let standing = self.standing(duty);
         let fitness = Fitness {
             is_passive: !self.is_started,
             is_busy: self.is_migrating(),
@@ -215,8 +245,8 @@ impl Host {
         Report {
             fitness,
             services: vec![self.process(now)],
-            obstacle: (!self.is_eligible()).then(|| "it is unfit".to_owned()),
-            lasting_obstacle: self.is_drained.then(|| "it is drained".to_owned()),
+            obstacle: standing.obstacle(),
+            lasting_obstacle: standing.lasting_obstacle(),
             is_in_rotation: self.serving(now).is_some()
                 || self.is_drained
                 || self.app.is_none() && self.is_eligible() && !is_writer,
@@ -236,6 +266,7 @@ impl Host {
             effects.push(Effect::Launched(code.clone()));
             self.app = Some(App {
                 code,
+                file: self.delivery.on_disk,
                 launched: now,
             });
         }
@@ -295,7 +326,7 @@ impl Host {
             Step::Withdraw => self.turn.lend(&caller, now),
             Step::Activate if caller.is_settings => self.turn.end_loan(&caller),
             Step::Commit => {}
-            Step::Visit => effects.extend(self.is_eligible().then_some(Effect::Visits)),
+            Step::Visit => effects.extend(self.can_serve(false, now).then_some(Effect::Visits)),
             _ => {
                 self.stop_app(now);
                 self.work = Some(Work {
@@ -448,18 +479,18 @@ impl Host {
         process.is_checked = true;
         process.unit_crashes = self.crashes;
         process.phase = Phase::Stopped;
-        let Some(App { code, launched }) = &self.app else {
+        let Some(app) = &self.app else {
             return process;
         };
-        let age = now - *launched;
-        process.phase = match code.version.as_str() {
+        let (behaviour, age) = (self.behaviour(app), now - app.launched);
+        process.phase = match behaviour {
             _ if age < START_TIME => Phase::Starting,
             "hangs" | "exits" => Phase::Starting,
             _ => Phase::Ready,
         };
-        if code.version == "exits" && age >= START_TIME {
+        if behaviour == "exits" && age >= START_TIME {
             process.error = Some("exited".to_owned());
-        } else if code.version == "flaps" {
+        } else if behaviour == "flaps" {
             process.unit_crashes += age.as_secs() / FLAP_INTERVAL.as_secs();
         }
         process

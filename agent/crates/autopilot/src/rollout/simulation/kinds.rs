@@ -1,13 +1,17 @@
-//! Each kind of rollout with its undo, beside drained and faulty nodes, and beside another rollout.
+//! Each kind of rollout with its undo, beside drained, unfit and faulty nodes, and beside another rollout.
 
 use std::time::Duration;
 
+use basic_agent_api_types::candidacy::ConditionKind;
 use basic_agent_api_types::deploy::DeploymentState;
 use rand::RngExt as _;
 
-use super::world::World;
+use super::world::{TICK, World};
 use super::{DURATION_MAX, SEEDS, deploy, for_each_seed, is_settled, run_until};
 use crate::rollout::Kind;
+
+/// The scripts, the migration and the restarts of two rollouts, or of one and its undo.
+const WAITS_MAX: Duration = Duration::from_secs(20);
 
 /// A random kind other than a deployment.
 pub(super) fn any(world: &mut World) -> Kind {
@@ -23,12 +27,17 @@ pub(super) fn any(world: &mut World) -> Kind {
     }
 }
 
-/// Drains a standby, if two nodes remain.
-fn drain_one(world: &mut World) {
+/// Drains a standby or makes it unfit as the writer, if two nodes remain.
+fn spoil_one(world: &mut World) {
     let count = world.hosts.len();
     if count > 2 {
         let standby = (world.writer.unwrap().0 + world.rng.random_range(1..count)) % count;
-        world.hosts[standby].is_drained = true;
+        let standby = &mut world.hosts[standby];
+        match world.rng.random_range(0..4) {
+            0 => standby.unfitness = Some(ConditionKind::DiskFull),
+            1 => standby.unfitness = Some(ConditionKind::PacketLoss),
+            _ => standby.is_drained = true,
+        }
     }
 }
 
@@ -40,17 +49,19 @@ fn break_one(world: &mut World) {
 /// Visitors wait for the restarts of an app on the writer, and of the only node.
 #[track_caller]
 fn assert_no_outage(world: &World) {
+    let may_wait = world.is_app_on_writer || world.hosts.len() == 1;
+    let limit = if may_wait { WAITS_MAX } else { Duration::ZERO };
     assert!(
-        world.outage.is_zero() || world.is_app_on_writer || world.hosts.len() == 1,
+        world.outage <= limit,
         "no node has served for {:?}",
         world.outage
     );
 }
 
 #[test]
-fn a_deployment_passes_over_a_drained_node() {
+fn a_deployment_passes_over_a_drained_or_unfit_node() {
     for_each_seed(SEEDS / 5, |world| {
-        drain_one(world);
+        spoil_one(world);
         assert_eq!(deploy(world, "good"), DeploymentState::Succeeded);
         assert_no_outage(world);
     });
@@ -59,7 +70,7 @@ fn a_deployment_passes_over_a_drained_node() {
 #[test]
 fn the_nodes_return_in_turn_after_a_script_has_failed_on_any_of_them() {
     for_each_seed(SEEDS / 5, |world| {
-        drain_one(world);
+        spoil_one(world);
         break_one(world);
         assert_eq!(deploy(world, "good"), DeploymentState::RolledBack);
         assert_no_outage(world);
@@ -83,7 +94,7 @@ fn the_nodes_return_in_turn_without_a_coordinator() {
 #[test]
 fn a_change_of_the_settings_reaches_all_nodes_or_none() {
     for_each_seed(SEEDS / 5, |world| {
-        drain_one(world);
+        spoil_one(world);
         let succeeds = world.rng.random_bool(0.3);
         if !succeeds {
             break_one(world);
@@ -111,9 +122,54 @@ fn a_change_of_the_settings_reaches_all_nodes_or_none() {
 }
 
 #[test]
+fn a_shared_file_reaches_all_nodes_or_is_taken_back_in_turn() {
+    for_each_seed(SEEDS / 5, |world| {
+        spoil_one(world);
+        // Only a host with visitors shows errors. The last of them gets the file after the others have applied it.
+        let last = (0..world.hosts.len()).rfind(|host| world.serving(*host).is_some());
+        world.hosts[last.unwrap()].is_faulty = true;
+        for fault in [
+            None,
+            Some("exits"),
+            Some("errors"),
+            Some("errors-if-faulty"),
+        ] {
+            let before = world.files.released;
+            world.outage = Duration::ZERO;
+            world.release_file(fault);
+            run_until(world, DURATION_MAX, is_settled);
+            let released = world.files.released;
+            assert_eq!(released == before, fault.is_some(), "{fault:?}");
+            assert!(world.hosts.iter().all(|it| it.delivery.on_disk == released));
+            assert_no_outage(world);
+        }
+    });
+}
+
+#[test]
+fn a_file_that_stops_the_app_is_taken_back_although_a_standby_dies() {
+    for_each_seed(SEEDS / 5, |world| {
+        let count = world.hosts.len();
+        if count < 3 {
+            return;
+        }
+        let before = world.files.released;
+        world.release_file(Some("exits"));
+        (0..world.rng.random_range(0..8)).for_each(|_| world.tick());
+        let standby = (world.writer.unwrap().0 + world.rng.random_range(1..count)) % count;
+        let time = TICK * world.rng.random_range(1..12);
+        world.kill(standby, time);
+        run_until(world, DURATION_MAX, is_settled);
+        assert_eq!(world.files.released, before);
+        assert!(world.hosts.iter().all(|it| it.delivery.on_disk == before));
+        assert_no_outage(world);
+    });
+}
+
+#[test]
 fn two_rollouts_at_once_keep_a_node_serving_and_do_not_fail_each_other() {
     for_each_seed(SEEDS, |world| {
-        drain_one(world);
+        spoil_one(world);
         let writer = world.writer.unwrap().0;
         let deploys = world.rng.random_bool(0.4) && world.deploy(0, "good", false);
         for _ in usize::from(deploys)..2 {
@@ -126,7 +182,8 @@ fn two_rollouts_at_once_keep_a_node_serving_and_do_not_fail_each_other() {
             deploys || world.writer.unwrap().0 == writer,
             "the role was not given back"
         );
-        // On the writer, a delivery repeats a trial that a handover has cut short. The model has no deliveries.
+        assert!(world.files.is_newest_released(), "a good file was aborted");
+        // On the writer, a handover cuts a file's trial short, and the delivery repeats it.
         for coordinator in world
             .coordinators
             .iter()

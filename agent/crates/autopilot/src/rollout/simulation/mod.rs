@@ -1,8 +1,9 @@
 //! Seeded runs of whole rollouts, with failing calls, failovers and dying nodes.
 //!
-//! The admission, the machine and the nodes' rules are the product's. `DEPLOY_SEED=N` repeats one run, and
+//! The admission, the candidacy, the machine and the nodes' rules are the product's. `DEPLOY_SEED=N` repeats one run, and
 //! `DEPLOY_SEEDS=N` sets how many there are.
 
+mod files;
 mod host;
 mod kinds;
 mod turns;
@@ -68,7 +69,9 @@ fn is_settled(world: &World) -> bool {
     };
     !world.coordinators.iter().any(Coordinator::is_active)
         && hosts.all(|it| {
-            (it.is_eligible() || it.is_drained && it.is_started && !it.is_withdrawn)
+            it.is_started
+                && !it.is_withdrawn
+                && it.delivery.is_done(&world.files)
                 && it.disk.as_ref().is_some_and(|it| it.id == current.id)
         })
         && serving.count() == expected

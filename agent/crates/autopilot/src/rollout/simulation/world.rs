@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_api_types::candidacy::Rank;
+use basic_agent_api_types::candidacy::{Duty, Rank, candidacy};
 use basic_agent_api_types::deploy::{Deployment, DeploymentState};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::host::Others;
-use super::host::{Caller, Code, Effect, Host, START_TIMEOUT};
+use super::files::Versions;
+use super::host::{Caller, Code, Effect, Host, Others, START_TIMEOUT};
 use crate::deploy::admission::{Candidate, Response, admit};
 use crate::deploy::history;
 use crate::error_rate::Responses;
@@ -36,6 +36,7 @@ pub(super) struct World {
     pub(super) writer: Option<(usize, Instant)>,
     /// Newest first.
     pub(super) store: Vec<Deployment>,
+    pub(super) files: Versions,
     pub(super) coordinators: Vec<Coordinator>,
     /// The probability with which a call or a store fails.
     pub(super) loss: f64,
@@ -104,6 +105,7 @@ impl World {
             writer: Some((rng.random_range(0..count), now)),
             migrated: [first.id.clone()].into(),
             store: vec![first],
+            files: Versions::default(),
             rng,
             now,
             origin: now,
@@ -164,31 +166,31 @@ impl World {
         true
     }
 
-    /// Starts a rollout that is no deployment, on the hosts that are up. For a shared file, each has one of its own.
+    /// Starts a rollout that is no deployment, on the hosts that are up. For a shared file, each starts its own.
     pub(super) fn roll_out(&mut self, on: usize, kind: &Kind) {
         let mut hosts =
             Vec::from_iter((0..self.hosts.len()).filter(|host| self.hosts[*host].is_started));
         hosts.sort_by_key(|host| self.is_writer(*host));
-        let mut nodes = Vec::from_iter(hosts.iter().map(|host| self.hosts[*host].name.clone()));
         if let Kind::Test { writer } = kind {
-            nodes.retain(|node| node != writer);
+            hosts.retain(|host| self.hosts[*host].name != *writer);
         }
-        for nodes in nodes.chunks(if *kind == Kind::File { 1 } else { usize::MAX }) {
-            let is_standby = self.is_app_on_writer && !self.is_writer(self.index(&nodes[0]));
-            let kind = if *kind == Kind::File && is_standby {
-                Kind::Restart
-            } else {
-                kind.clone()
-            };
-            let is_settings = matches!(kind, Kind::Settings { .. });
-            let plan = Plan {
-                is_app_on_writer: self.is_app_on_writer,
-                observe: OBSERVE,
-                start_timeout: START_TIMEOUT,
-                ..Plan::of(kind, nodes.to_vec())
-            };
-            self.coordinate(on, Machine::unrecorded(plan, self.now), is_settings);
+        if *kind == Kind::File {
+            self.release_file(None);
+        } else if !hosts.is_empty() {
+            self.start_rollout(on, kind.clone(), &hosts);
         }
+    }
+
+    pub(super) fn start_rollout(&mut self, on: usize, kind: Kind, hosts: &[usize]) {
+        let nodes = hosts.iter().map(|host| self.hosts[*host].name.clone());
+        let is_settings = matches!(kind, Kind::Settings { .. });
+        let plan = Plan {
+            is_app_on_writer: self.is_app_on_writer,
+            observe: OBSERVE,
+            start_timeout: START_TIMEOUT,
+            ..Plan::of(kind, nodes.collect())
+        };
+        self.coordinate(on, Machine::unrecorded(plan, self.now), is_settings);
     }
 
     fn coordinate(&mut self, host: usize, machine: Machine, is_settings: bool) {
@@ -243,20 +245,38 @@ impl World {
         }
     }
 
-    /// Like the real election, it prefers a node that is not being updated.
+    /// Like the real election, it goes by the nodes' candidacy.
     pub(super) fn elect(&mut self) {
         let former = self.writer.map(|(host, _)| host);
         let others =
             (0..self.hosts.len()).filter(|it| self.hosts[*it].is_up && Some(*it) != former);
-        let ranked = Vec::from_iter(
-            others.map(|it| (self.hosts[it].is_eligible(), self.rng.random::<u8>(), it)),
-        );
+        let ranked = Vec::from_iter(others.map(|it| (self.rank(it), it)));
+        let ranked = (ranked.into_iter()).map(|(rank, it)| (rank, self.rng.random::<u8>(), it));
         let stays = former.is_some_and(|it| self.hosts[it].is_up);
-        match ranked.into_iter().max() {
-            Some((is_eligible, _, host)) if is_eligible || !stays => self.appoint(host),
+        match ranked.max() {
+            Some((rank, _, host)) if rank == Rank::Fit || !stays => self.appoint(host),
             None if !stays => self.writer = None,
             _ => {}
         }
+    }
+
+    fn rank(&self, host: usize) -> Rank {
+        let standing = self.hosts[host].standing(self.duty());
+        candidacy(&standing.conditions, standing.duty).rank
+    }
+
+    fn duty(&self) -> Duty {
+        if self.is_app_on_writer {
+            Duty::Site
+        } else {
+            Duty::Database
+        }
+    }
+
+    /// The writer's term, once it accepts writes.
+    pub(super) fn working_term(&self) -> Option<u64> {
+        let writer = self.writer.filter(|(host, _)| self.is_writer(*host));
+        writer.map(|_| self.term)
     }
 
     pub(super) fn tick(&mut self) {
@@ -272,6 +292,7 @@ impl World {
         self.replicate();
         for index in 0..self.hosts.len() {
             if self.hosts[index].is_up {
+                self.deliver_file(index);
                 self.run_host(index);
             }
         }
@@ -428,16 +449,15 @@ impl World {
                 .machine
                 .deployment()
                 .is_some_and(|id| id != self.store[0].id),
-            term: self
-                .writer
-                .filter(|(host, _)| self.is_writer(*host))
-                .map(|_| self.term),
+            term: self.working_term(),
         };
         for node in self.coordinators[index].nodes.clone() {
             let seen = match self.call(self.coordinators[index].host, node) {
-                Response::Report(_) => Seen::Up(Box::new(
-                    self.hosts[node].report(self.is_writer(node), self.now),
-                )),
+                Response::Report(_) => Seen::Up(Box::new(self.hosts[node].report(
+                    self.is_writer(node),
+                    self.duty(),
+                    self.now,
+                ))),
                 Response::Failed(_) => Seen::Silent,
                 Response::Down | Response::Stopped => Seen::Down,
             };
@@ -476,6 +496,7 @@ impl World {
                     !self.hosts[host].is_withdrawn,
                     "{node} gets the role while it is being updated"
                 );
+                assert_ne!(self.rank(host), Rank::LastResort, "{node} gets the role");
                 let has_job = self.hosts.iter().any(|it| it.job.is_some());
                 assert!(!(has_job && is_advancing), "a handover interrupts a job");
                 self.appoint(host);
@@ -556,11 +577,7 @@ impl World {
         Candidate {
             node: self.hosts[index].name.clone(),
             is_witness: false,
-            rank: if self.hosts[index].is_drained {
-                Rank::LastResort
-            } else {
-                Rank::Fit
-            },
+            standing: self.hosts[index].standing(self.duty()),
             is_serving: self.serving(index).is_some(),
             response,
         }
@@ -574,7 +591,9 @@ impl World {
             Response::Failed("timeout".to_owned())
         } else {
             Response::Report(Box::new(
-                self.hosts[to].report(self.is_writer(to), self.now).fitness,
+                self.hosts[to]
+                    .report(self.is_writer(to), self.duty(), self.now)
+                    .fitness,
             ))
         }
     }
@@ -592,7 +611,7 @@ impl World {
             .any(|it| it.host == host && it.is_active() && it.machine.deployment().is_some())
     }
 
-    fn is_writer(&self, host: usize) -> bool {
+    pub(super) fn is_writer(&self, host: usize) -> bool {
         self.writer
             .is_some_and(|(writer, since)| writer == host && since <= self.now)
     }
