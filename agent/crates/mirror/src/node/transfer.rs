@@ -82,12 +82,16 @@ impl Source {
             blocking(move || Ok((Batch::new(&store)?, store.missing(blobs)?))).await?;
         let total = missing.iter().map(|blob| blob.size).sum();
         let mut done = 0;
-        for pieces in requests(missing) {
-            let bytes = ask(&mut self.stream, &pieces)
-                .await
-                .map_err(|error| Error::Peer(self.node.clone(), error))?;
-            done += bytes.len() as u64;
-            batch = blocking(move || receive(&mut batch, &pieces, &bytes).map(|()| batch)).await?;
+        let mut arrived = (Vec::new(), Vec::new());
+        // The other node reads each response while this one stores the one before. An empty request ends that.
+        for pieces in requests(missing).into_iter().chain([Vec::new()]) {
+            done += arrived.1.len() as u64;
+            let storing =
+                blocking(move || receive(&mut batch, &arrived.0, &arrived.1).map(|()| batch));
+            let (stored, bytes) = tokio::join!(storing, ask(&mut self.stream, &pieces));
+            batch = stored?;
+            let bytes = bytes.map_err(|error| Error::Peer(self.node.clone(), error))?;
+            arrived = (pieces, bytes);
             progress(done, total);
         }
         blocking(move || batch.commit()).await

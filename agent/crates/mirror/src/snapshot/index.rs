@@ -2,7 +2,7 @@
 //!
 //! It is stored as JSON values in a row, compressed with zstd: the scope, and then `[PATH, ENTRY]` in the order of the paths.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -11,12 +11,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::entries::{Entries, Unsorted};
 use super::{Batch, Blob, Scope, Store};
 use crate::error::{Error, Result, about};
 use crate::programs::normalized;
-
-/// A directory comes before its content.
-pub(super) type Entries = BTreeMap<PathBuf, Entry>;
 
 #[derive(Debug, Default, PartialEq)]
 pub struct Index {
@@ -62,12 +60,21 @@ impl Index {
     /// Fails for an entry that is outside the scope.
     pub fn read(store: &Store, blob: Blob) -> Result<Self> {
         let (scope, lines) = Self::open(store, blob)?;
-        let mut entries = Entries::new();
+        let mut entries = Unsorted::default();
+        // The last directory that was found to be in the scope. Most entries are in the same one as the entry before.
+        let mut inside = PathBuf::new();
         let mut owners = BTreeSet::<Arc<Owner>>::new();
         for line in lines {
             let (path, mut entry) = line?;
-            let belongs =
-                scope.contains(&path) || entry.is_directory() && scope.leads_through(&path);
+            if let Some(parent) = path
+                .parent()
+                .filter(|it| *it != inside && scope.contains(it))
+            {
+                parent.clone_into(&mut inside);
+            }
+            let belongs = path.parent() == Some(&inside) && scope.admits(&path)
+                || scope.contains(&path)
+                || entry.is_directory() && scope.leads_through(&path);
             if !belongs
                 || !path.is_absolute()
                 || path.parent().is_none()
@@ -79,8 +86,9 @@ impl Index {
                 Some(known) => entry.owner = known.clone(),
                 None => drop(owners.insert(entry.owner.clone())),
             }
-            entries.insert(path, entry);
+            entries.push(path, entry);
         }
+        let entries = entries.sorted();
         Ok(Self { scope, entries })
     }
 
@@ -102,7 +110,7 @@ impl Index {
         self.scope
             .roots
             .iter()
-            .filter(|root| self.entries.contains_key(*root))
+            .filter(|root| self.entries.contains(root))
     }
 
     pub fn owners(&self) -> BTreeSet<&Owner> {
@@ -124,7 +132,7 @@ impl Index {
         if !self.scope.excluded.is_superset(paths) {
             self.scope.excluded.extend(paths.iter().cloned());
             self.entries
-                .retain(|path, _| self.scope.contains(path) || self.scope.leads_through(path));
+                .retain(|path| self.scope.contains(path) || self.scope.leads_through(path));
         }
     }
 
@@ -132,7 +140,7 @@ impl Index {
         let encode = || {
             let mut output = BufWriter::new(zstd::Encoder::new(Vec::new(), 1)?);
             serde_json::to_writer(&mut output, &self.scope)?;
-            for (path, entry) in &self.entries {
+            for (path, entry) in self.entries.iter() {
                 output.write_all(b"\n")?;
                 output.write_all(&serde_json::to_vec(&(Name::of(path), entry))?)?;
             }

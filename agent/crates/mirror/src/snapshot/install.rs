@@ -13,7 +13,8 @@ use std::time::SystemTime;
 use basic_os::atomic::directory_of;
 use basic_os::paths;
 
-use super::index::{Entries, Entry};
+use super::entries::Entries;
+use super::index::Entry;
 use super::merge::{self, Change, OwnChanges};
 use super::store::CONFLICT;
 use super::write::{Accounts, write};
@@ -121,7 +122,7 @@ pub fn overlay(store: &Store, index: Blob, how: Overlay) -> Result<()> {
     }
     let local = scan(store, target.scope.clone(), &|_| {})?.index;
     target.exclude(&local.scope.excluded);
-    let mut changes = merge::changes(&Entries::new(), &local, &target, OwnChanges::Replace);
+    let mut changes = merge::changes(&Entries::default(), &local, &target, OwnChanges::Replace);
     if how == Overlay::Missing {
         let unusable = Vec::from_iter(
             changes

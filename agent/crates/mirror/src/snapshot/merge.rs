@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use super::Index;
-use super::index::{Entries, Entry};
+use super::entries::Entries;
+use super::index::Entry;
 
 const NAMED_MAX: usize = 10;
 
@@ -106,7 +107,7 @@ fn unequal<'a>(local: &'a Index, target: &'a Index) -> impl Iterator<Item = Chan
     let mut own = local.entries.iter().peekable();
     let mut wanted = target.entries.iter().peekable();
     let pairs = std::iter::from_fn(move || {
-        let path: &PathBuf = own
+        let path: &Path = own
             .peek()
             .into_iter()
             .chain(wanted.peek())

@@ -7,6 +7,7 @@
 //! `install` puts the last two together, so that a host ends with a whole snapshot, and `history` says which that is.
 
 mod disk;
+mod entries;
 mod history;
 mod images;
 mod index;

@@ -16,7 +16,8 @@ use basic_os::atomic::{self, directory_of};
 use basic_os::paths::{Directory, if_present};
 use rustix::fs::OFlags;
 
-use super::index::{Content, Entries, Entry, Name};
+use super::entries::Unsorted;
+use super::index::{Content, Entry, Name};
 use super::{Batch, Blob, Digest, Index, Owner, Scope, Store, disk, is_output};
 use crate::error::{Error, Result, about};
 
@@ -34,10 +35,14 @@ pub(crate) struct Scan {
     pub(crate) omitted: Vec<String>,
 }
 
+/// Pairs of a stamp and its digest, sorted in place. A hash map would need twice the memory.
+struct Known(Vec<u8>);
+
 struct Scanner<'a> {
     store: &'a Store,
     batch: Batch,
-    known: HashMap<Stamp, Digest>,
+    /// The last scan's cache.
+    known: Known,
     /// The next scan's cache: each stamp, followed by its digest.
     stamps: Vec<u8>,
     /// In seconds since 1970.
@@ -45,7 +50,7 @@ struct Scanner<'a> {
     users: Names,
     groups: Names,
     owners: HashMap<(u32, u32), Arc<Owner>>,
-    entries: Entries,
+    entries: Unsorted,
     omitted: Vec<String>,
 }
 
@@ -119,10 +124,23 @@ pub(crate) fn scan(store: &Store, mut scope: Scope, watch: &dyn Fn(&Path)) -> Re
     Ok(Scan {
         index: Index {
             scope,
-            entries: scanner.entries,
+            entries: scanner.entries.sorted(),
         },
         omitted: scanner.omitted,
     })
+}
+
+impl Known {
+    fn new(mut bytes: Vec<u8>) -> Self {
+        bytes.as_chunks_mut::<64>().0.sort_unstable();
+        Self(bytes)
+    }
+
+    fn get(&self, stamp: &Stamp) -> Option<Digest> {
+        let pairs = self.0.as_chunks::<32>().0.as_chunks::<2>().0;
+        let position = pairs.binary_search_by(|[own, _]| own.cmp(stamp)).ok()?;
+        Some(Digest(pairs[position][1]))
+    }
 }
 
 impl<'a> Scanner<'a> {
@@ -131,21 +149,16 @@ impl<'a> Scanner<'a> {
             .map(|path| if_present(fs::read(path)).map_err(about(path)))
             .transpose()?
             .flatten();
-        let pairs = cached
-            .iter()
-            .flat_map(|bytes| bytes.as_chunks::<32>().0.as_chunks::<2>().0);
         Ok(Self {
             store,
             batch: Batch::new(store)?,
-            known: pairs
-                .map(|[stamp, digest]| (*stamp, Digest(*digest)))
-                .collect(),
+            known: Known::new(cached.unwrap_or_default()),
             stamps: Vec::new(),
             began: (basic_agent_api_types::millis(SystemTime::now()) / 1000).cast_signed(),
             users: Names::users(),
             groups: Names::groups(),
             owners: HashMap::new(),
-            entries: Entries::new(),
+            entries: Unsorted::default(),
             omitted: Vec::new(),
         })
     }
@@ -199,7 +212,7 @@ impl<'a> Scanner<'a> {
             // Logs, sockets and pipes are made by the programs that use them.
             return Ok(None);
         }
-        let mut blob = self.known.get(&stamp(&metadata)).map(|&digest| Blob {
+        let mut blob = self.known.get(&stamp(&metadata)).map(|digest| Blob {
             digest,
             size: metadata.len(),
         });
@@ -277,7 +290,7 @@ impl<'a> Scanner<'a> {
                     group: name(&self.groups, metadata.gid()),
                 })
             });
-        self.entries.insert(
+        self.entries.push(
             path,
             Entry {
                 content,

@@ -321,8 +321,16 @@ impl Batch {
         self.finish()
     }
 
-    /// Adds up to `size` bytes of the file at `path`. It reads a new content twice, so that a known one is not written.
+    /// Adds up to `size` bytes of the file at `path`. It reads a large new content twice, so that a known one is not written.
     pub(super) fn add_file(&mut self, mut file: &File, size: u64, path: &Path) -> Result<Blob> {
+        if size <= BUFFER_BYTES {
+            let mut bytes = Vec::new();
+            each_part(file, size, path, |part| {
+                bytes.extend_from_slice(part);
+                Ok(())
+            })?;
+            return self.add_bytes(&bytes);
+        }
         let mut hasher = blake3::Hasher::new();
         each_part(file, size, path, |part| {
             hasher.update(part);

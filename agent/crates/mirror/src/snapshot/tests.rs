@@ -206,7 +206,7 @@ fn an_index_with_a_path_outside_its_scope_or_an_unknown_owner_is_refused() {
         ("a", Some("0")),
     ] {
         let mut index = host.files();
-        let mut entry = index.entries[&host.tree].clone();
+        let mut entry = index.entries.get(&host.tree).unwrap().clone();
         if let Some(user) = user {
             entry.owner = Owner {
                 user: user.to_owned(),
@@ -214,7 +214,12 @@ fn an_index_with_a_path_outside_its_scope_or_an_unknown_owner_is_refused() {
             }
             .into();
         }
-        index.entries.insert(host.tree.join(name), entry);
+        let mut entries = super::entries::Unsorted::default();
+        for (path, entry) in index.entries.iter() {
+            entries.push(path.to_owned(), entry.clone());
+        }
+        entries.push(host.tree.join(name), entry);
+        index.entries = entries.sorted();
         let outcome = host.install(&Head::after(
             None,
             index.store(&host.store).unwrap(),

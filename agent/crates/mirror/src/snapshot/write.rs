@@ -19,7 +19,8 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use super::index::{Content, Entries, Entry};
+use super::entries::Entries;
+use super::index::{Content, Entry};
 use super::merge::Change;
 use super::{Owner, Store, disk, scope};
 use crate::error::{Error, Result, about};
@@ -195,7 +196,7 @@ impl Writer<'_> {
             for child in fs::read_dir(directory.pinned()).map_err(about(path))? {
                 let child = child.map_err(about(path))?;
                 let inner = path.join(child.file_name());
-                if !self.target.contains_key(&inner)
+                if !self.target.contains(&inner)
                     && (!is_given_away || child.metadata().map_err(about(&inner))?.uid() != user)
                 {
                     return Err(Error::WouldExpose(inner));
