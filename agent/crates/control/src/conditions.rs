@@ -9,7 +9,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::candidacy::{self, Candidacy, ConditionKind, Duty, NodeCondition};
 use basic_agent_api_types::rfc3339;
-use basic_membership::{Cluster, Member};
+use basic_membership::{Cluster, Member, MemberState};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -163,6 +164,35 @@ impl Conditions {
                 std::future::ready(Ok(()))
             },
         );
+        tokio::join!(self.inform_present(&rpc), self.inform_failed(&rpc));
+    }
+
+    /// A node that gossip has given up may only lack UDP, and still send its visitors here. It has a loop of its own,
+    /// because the calls to a node that is down time out.
+    async fn inform_failed(&self, rpc: &Rpc) {
+        let mut own = self.own.subscribe();
+        let mut sent = Vec::new();
+        loop {
+            if sent.is_empty() {
+                drop(own.wait_for(|own| !news(own).is_empty()).await);
+            }
+            sleep(REPEAT_INTERVAL).await;
+            sent = news(&own.borrow());
+            let report = (self.cluster.identity().id.as_str(), &sent);
+            let members = self.cluster.members();
+            let failed = members
+                .iter()
+                .filter(|member| member.state == MemberState::Failed && !member.is_present());
+            join_all(
+                failed.map(|member| {
+                    rpc.call_even_if_down::<()>(member, METHOD, &report, SEND_TIMEOUT)
+                }),
+            )
+            .await;
+        }
+    }
+
+    async fn inform_present(&self, rpc: &Rpc) {
         let mut own = self.own.subscribe();
         let mut sent = Vec::new();
         loop {

@@ -109,13 +109,24 @@ impl Rpc {
         request: &impl Serialize,
         limit: Duration,
     ) -> io::Result<R> {
+        if !member.is_self && !member.is_present() {
+            return Err(io::Error::other("the node is down"));
+        }
+        self.call_even_if_down(member, method, request, limit).await
+    }
+
+    /// Like [`Rpc::call`], without trusting gossip's verdict.
+    pub(crate) async fn call_even_if_down<R: DeserializeOwned>(
+        &self,
+        member: &Member,
+        method: &str,
+        request: &impl Serialize,
+        limit: Duration,
+    ) -> io::Result<R> {
         let request = to_raw_value(request)?;
         let calling = async {
             if member.is_self {
                 return Ok(self.dispatch(method, &request).await);
-            }
-            if !member.is_present() {
-                return Err(io::Error::other("the node is down"));
             }
             let mut stream = self.open(member.id.as_str(), member.peer, method).await?;
             write(&mut stream, &request).await?;
