@@ -115,6 +115,22 @@ def test_a_backup_brings_the_server_back_on_an_empty_host(hosts):
     assert files(new, trees) == before
 
 
+def test_the_first_backup_has_the_mirror_as_soon_as_it_is_listed(hosts):
+    first, new = hosts(2)
+    install_shop_with_servers(first)
+    first.sh(f"mkdir {STORAGE}/backups; umask 077; openssl rand -hex 32 >/etc/backup.key")
+    new.write("/etc/recovery.key", first.sh("cat /etc/backup.key"))
+    new.sh("chmod 600 /etc/recovery.key")
+    backup = f"--set backup.dir={STORAGE}/backups --set backup.key_file=/etc/backup.key"
+    set_up(first, setup(first, backup))
+    wait(first.sh, f"ls {STORAGE}/backups/*.backup")
+    first.destroy()
+
+    recover = setup(new, f"--recover {STORAGE}/backups --key-file /etc/recovery.key")
+    assert "no code and settings" not in new.sh(f"{recover} 2>&1")
+    assert [wait(get, new, path) for path in ("/", "/orders")] == ["v1 first", "42"]
+
+
 def test_a_standby_site_follows_the_code_and_the_settings(hosts):
     first, site = both = hosts(2)
     install_shop_with_servers(first)

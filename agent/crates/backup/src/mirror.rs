@@ -22,6 +22,9 @@ const PARTS: &str = "mirror-parts";
 pub trait Keeper: std::fmt::Debug + Send + Sync {
     /// Keeps the stored version current.
     fn keep(self: Arc<Self>, destination: Destination<'_>) -> BoxFuture<'_, Infallible>;
+
+    /// Waits until [`Self::keep`] has made an attempt, whatever its result. Returns at once while the mirror is off.
+    fn first_attempt(&self) -> BoxFuture<'_, ()>;
 }
 
 /// The mirror's part of a standby site.

@@ -131,8 +131,10 @@ impl Recovery {
         }
         recovery.mirror_node = (recovery.moment.is_none() && !is_continuous(&choices))
             .then(|| survey.manifest.node.clone());
-        // The code must fit the schema of the restored database.
-        recovery.mirror_time = at.or(taken.filter(|_| recovery.moment.is_none()));
+        // The code must fit the schema of the restored database. A backup's name has only whole seconds.
+        let taken_by =
+            taken.and_then(|it| it.checked_add(std::time::Duration::from_millis(999)).ok());
+        recovery.mirror_time = at.or(taken_by.filter(|_| recovery.moment.is_none()));
         let mut shared_files = Vec::new();
         if named.is_none() {
             let series = if recovery.moment.is_some() || is_continuous(&choices) {

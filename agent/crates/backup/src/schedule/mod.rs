@@ -6,6 +6,7 @@ mod local;
 mod omissions;
 mod remote;
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -26,8 +27,8 @@ use basic_sync::net::Handle;
 use jiff::Timestamp;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout_at};
-use tracing::{debug, error};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::{debug, error, warn};
 
 pub use cluster::ClusterBackups;
 pub use contents::Contents;
@@ -48,6 +49,8 @@ const RETRY: RetryPolicy =
     RetryPolicy::unlimited(Duration::from_secs(10), Duration::from_secs(3600));
 /// Other nodes' attempts do not clear this node's finding, so it looks at the storage again soon.
 const REMOTE_RETRY_MAX: Duration = Duration::from_secs(300);
+/// The first backup waits this long for the mirror. After that, protecting the data is more urgent.
+const MIRROR_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// This node's scheduled backups.
 #[derive(Debug)]
@@ -101,6 +104,8 @@ struct History {
     files: Vec<KeptBackup>,
     /// The storage has been listed. Until then, an empty `files` says nothing.
     is_listed: bool,
+    /// A backup has prepared and claimed the place, so that the mirror can be stored there.
+    is_prepared: bool,
     /// The date of the backup that was begun last, in whole seconds as in its name.
     begun: Option<Timestamp>,
     next: Option<Timestamp>,
@@ -292,6 +297,7 @@ impl Backups {
             () = self.follow_schedule(&cluster) => {}
             never = place.observe() => match never {},
             () = self.keep_settings(place, &cluster) => {}
+            never = self.keep_mirror(place, &cluster) => match never {},
         }
     }
 
@@ -339,8 +345,35 @@ impl Backups {
         tokio::select! {
             never = settings::keep(place, series, settings.clone(), report) => match never {},
             never = files => match never {},
-            never = crate::mirror::keep(place, series, self.mirror.as_ref()) => match never {},
         }
+    }
+
+    async fn keep_mirror(&self, place: &Place, cluster: &Cluster) -> Infallible {
+        let mut history = self.history.subscribe();
+        let is_usable = |it: &History| it.is_prepared || !it.files.is_empty();
+        let _ = history.wait_for(is_usable).await.is_ok();
+        wait_active(cluster).await;
+        crate::mirror::keep(place, Series::Node(&self.about.node), self.own_mirror()).await
+    }
+
+    /// Lets the mirror go first, so that an empty host can recover from the first backup as soon as that is listed.
+    async fn await_mirror(&self) {
+        self.history
+            .send_modify(|history| history.is_prepared = true);
+        let is_first = self.history.borrow().files.is_empty();
+        if let Some(mirror) = self.own_mirror().filter(|_| is_first)
+            && timeout(MIRROR_TIMEOUT, mirror.first_attempt())
+                .await
+                .is_err()
+        {
+            warn!("the first backup is taken before the mirror's code and settings are stored");
+        }
+    }
+
+    /// The mirror, if this node stores it. With a continuous backup, the writer does that.
+    fn own_mirror(&self) -> Option<&Arc<dyn crate::mirror::Keeper>> {
+        let is_own = self.secret_settings().is_some() && self.continuous.get().is_none();
+        self.mirror.as_ref().filter(|_| is_own)
     }
 
     /// The settings hold secrets, so they are stored only encrypted.
@@ -450,6 +483,7 @@ impl Backups {
         if let Some(place) = &self.place {
             place.add_members(&place.enter().await?).await?;
         }
+        self.await_mirror().await;
         let (rows, position) = self.rows().await?;
         let this = Arc::clone(self);
         let local = Arc::clone(local);

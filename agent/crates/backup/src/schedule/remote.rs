@@ -164,6 +164,7 @@ impl Backups {
     async fn upload(self: &Arc<Self>, place: &Place, look: Look) -> Result<(), Error> {
         let id = self.claim(&look.entry).await?;
         place.add_members(&look.entry).await?;
+        self.await_mirror().await;
         let this = Arc::clone(self);
         let taken = Timestamp::now();
         self.note_begun(taken);

@@ -25,6 +25,14 @@ impl Keeper for Mirror {
     fn keep(self: Arc<Self>, destination: Destination<'_>) -> BoxFuture<'_, Infallible> {
         Box::pin(self.keep_stored(destination))
     }
+
+    fn first_attempt(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            if self.is_on() {
+                self.backup_attempted.wait().await;
+            }
+        })
+    }
 }
 
 impl Mirror {
@@ -48,6 +56,7 @@ impl Mirror {
             // One failure is expected, because only the first scheduled backup claims a new place.
             self.update(|own| own.backup_failure = failure.filter(|_| has_failed));
             has_failed = stored.is_none();
+            let _ = self.backup_attempted.set(());
             sleep(INTERVAL_MIN).await;
         }
     }

@@ -64,6 +64,8 @@ pub struct Mirror {
     changes: watch::Sender<u64>,
     /// Held while the host's snapshot changes, and while the node becomes the writer.
     turn: tokio::sync::Mutex<()>,
+    /// Set after the first attempt to store the mirror with the backups.
+    backup_attempted: tokio::sync::SetOnce<()>,
 }
 
 impl Mirror {
@@ -79,6 +81,7 @@ impl Mirror {
             watch: tokio::sync::SetOnce::new(),
             changes: watch::Sender::default(),
             turn: tokio::sync::Mutex::default(),
+            backup_attempted: tokio::sync::SetOnce::new(),
         });
         this.serve_requests();
         this
