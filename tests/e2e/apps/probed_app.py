@@ -2,7 +2,8 @@
 
 Files there switch its faults on: `check-fails` and `check-hangs` affect only `/health`, `broken`
 fails every request, `maintenance` does so with `Retry-After`, `installer` redirects every request,
-and `moved` only the front page. Each new session adds a line to `sessions`.
+and `moved` only the front page. `start-hangs` keeps the port closed. Each new session adds a line
+to `sessions`.
 """
 
 import sys
@@ -39,4 +40,6 @@ class Handler(BaseHTTPRequestHandler):
         return 503 if Path("broken").exists() or is_check and Path("check-fails").exists() else 200
 
 
+while Path("start-hangs").exists():
+    time.sleep(0.05)
 ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()

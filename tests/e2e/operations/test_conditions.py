@@ -1,5 +1,6 @@
 """What the probes conclude about an app on the writer, and what `status` and `handover` say."""
 
+import re
 import sys
 import time
 
@@ -7,7 +8,7 @@ import pytest
 
 from harness.support import APPS, cluster_findings, repeating, request, wait, wait_no_findings
 
-FILES = "sessions check-fails check-hangs broken maintenance installer moved"
+FILES = "sessions check-fails check-hangs broken maintenance installer moved start-hangs"
 
 
 @pytest.fixture
@@ -100,6 +101,24 @@ def test_a_symptom_that_was_shared_does_not_excuse_a_later_time_as_the_writer(si
     switch([tried], "broken", True)
     first.cli(f"handover {tried.name}")
     wait(lambda: request(first.proxy, "/page").expect(200).node != tried.name)
+
+
+def test_an_outage_lasts_until_the_app_has_started(site):
+    first, *standbys = site
+
+    def safety():
+        return first.get("/v1/safety").json()
+
+    switch(site, "start-hangs", True)
+    for node in standbys:
+        node.kill()
+    wait(lambda: safety()["site"] == "down")
+    wait(lambda: request(first.proxy, "/").expect(503))
+    for node in standbys:
+        node.start()
+    wait(lambda: bool(re.match(r"the app on n\d is ", safety()["outage"])))
+    switch(site, "start-hangs", False)
+    wait(lambda: safety()["site"] == "serving")
 
 
 def test_a_writer_that_shows_its_installer_is_replaced(site):

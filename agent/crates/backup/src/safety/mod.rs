@@ -7,6 +7,7 @@ mod schedules;
 mod site;
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -50,6 +51,8 @@ pub struct SafetyMonitor {
     /// The released [`SafetyMonitor::report_on`] sets it late.
     drills: OnceLock<Arc<Drills>>,
     schedules: watch::Sender<Vec<(String, Schedule)>>,
+    /// Whether the last report was of an outage.
+    was_down: AtomicBool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -85,6 +88,7 @@ impl SafetyMonitor {
             backups,
             drills: drills.map(OnceLock::from).unwrap_or_default(),
             schedules: watch::Sender::default(),
+            was_down: AtomicBool::new(false),
         })
     }
 
@@ -142,10 +146,8 @@ impl SafetyMonitor {
         safety.candidates = self.writer.candidates(&writer.status);
         let needs_writer = writer.app_on_writer || report.mode == basic_sql::Topology::Primary;
         let only = report.writer.as_deref().filter(|_| writer.app_on_writer);
-        let is_waiting = writer.app_on_writer
-            && only.is_none_or(|node| {
-                basic_agent_wiring::health::delay(&self.cluster, node).is_some()
-            });
+        let delay = only.and_then(|node| basic_agent_wiring::health::delay(&self.cluster, node));
+        let is_waiting = writer.app_on_writer && (only.is_none() || delay.is_some());
         safety.site = match site::judge(&safety.candidates, only) {
             _ if needs_writer && safety.outage.is_some() => SiteState::Down,
             Visitors::Refused(cause) => {
@@ -153,8 +155,15 @@ impl SafetyMonitor {
                 SiteState::Down
             }
             Visitors::Served if !is_waiting => SiteState::Serving,
+            // An outage does not end with the election, but when the new writer's app has started.
+            _ if delay.is_some() && self.was_down.load(Ordering::Relaxed) => {
+                safety.outage = delay;
+                SiteState::Down
+            }
             _ => SiteState::Unknown,
         };
+        self.was_down
+            .store(safety.site == SiteState::Down, Ordering::Relaxed);
         safety
     }
 
