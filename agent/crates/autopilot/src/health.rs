@@ -107,8 +107,12 @@ pub(crate) fn repeat_shared_symptom(
     last: &mut Option<NodeCondition>,
     others: impl FnOnce() -> Vec<Vec<NodeCondition>>,
 ) {
-    use ConditionKind::{AppCannotStart, AppFailedHere, AppFailing, SharedSymptom};
+    use ConditionKind::{AppCannotStart, AppFailedHere, AppFailing, OnlyCheckFails, SharedSymptom};
     let find = |kind| conditions.iter().find(|own| own.kind == kind);
+    // A recovering app may serve its pages before it passes its check. The report resumes after that.
+    if find(OnlyCheckFails).is_some() {
+        return;
+    }
     // A new failure has a diagnosis of its own, and the old report must not excuse it.
     if find(SharedSymptom).or(find(AppFailing)).is_some() {
         *last = find(SharedSymptom).cloned();
@@ -229,7 +233,13 @@ mod tests {
         assert!(!reports(&[], &[]));
         assert!(!reports(&[], &[AppFailedHere]));
         assert!(reports(&[SharedSymptom], &[AppFailedHere]));
+        assert!(!reports(
+            &[AppFailing, ConditionKind::OnlyCheckFails],
+            &[AppFailedHere]
+        ));
+        assert!(reports(&[], &[AppFailedHere]));
         assert!(!reports(&[AppFailing], &[AppFailedHere]));
+        assert!(!reports(&[], &[AppFailedHere]));
     }
 
     #[test]
