@@ -58,11 +58,15 @@ pub(crate) fn database(
 
 /// Waits until the agent that was started at `began` has reached its goal, and says what it waits for. The `known`
 /// errors were there before.
+///
+/// A failure undoes the set-up. So a recovery asks only for a ready agent: its services and jobs may fail until their
+/// settings name the new host, and [`recovered_site`] checks the site once the restored data is there to stay.
 pub(crate) fn service(
     settings: &Settings,
     began: SystemTime,
     goal: Goal,
     known: &[Code],
+    is_recovery: bool,
     output: &mut dyn Operator,
 ) -> Result<()> {
     let client = Client::new(settings)?;
@@ -89,7 +93,9 @@ pub(crate) fn service(
             Some(_) => {}
             None => server_fine_at = Instant::now(),
         }
-        let error = status.as_ref().and_then(|it| obstacle(it, goal, known));
+        let error = status
+            .as_ref()
+            .and_then(|status| obstacle(status, goal, known, is_recovery));
         let subject = match (&status, error, goal) {
             (None, ..) => "it does not respond".to_owned(),
             (
@@ -161,7 +167,15 @@ pub(crate) fn recovered_site(
 }
 
 /// The error that keeps the agent from its goal, if it reports one.
-fn obstacle<'a>(status: &'a Status, goal: Goal, known: &[Code]) -> Option<&'a Finding> {
+fn obstacle<'a>(
+    status: &'a Status,
+    goal: Goal,
+    known: &[Code],
+    is_recovery: bool,
+) -> Option<&'a Finding> {
+    if is_recovery && status.ready {
+        return None;
+    }
     let matters = |finding: &&Finding| match finding.code {
         // The node serves without its backups and without a lost member, and `status` reports those.
         Code::BackupFailed | Code::MemberFailed => false,
@@ -266,4 +280,27 @@ fn app_trouble(client: &Client, settings: &Settings, front_page_works: bool) -> 
             .front_page()
             .is_ok_and(|it| !it.status.is_server_error());
     is_broken.then(|| "the app's front page fails, and did not before".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use basic_agent_api_types::finding::Severity;
+
+    use super::*;
+
+    #[test]
+    fn a_recovery_is_not_undone_for_what_fails_on_a_ready_node() {
+        for code in [Code::AppNotRunning, Code::AppUnhealthy, Code::AppCrashLoop] {
+            let failure = Finding::new(Severity::Error, code, "it is failing");
+            let mut status = Status {
+                ready: true,
+                findings: vec![failure.clone()],
+                ..Status::default()
+            };
+            assert_eq!(obstacle(&status, Goal::Ready, &[], true), None);
+            assert_eq!(obstacle(&status, Goal::Ready, &[], false), Some(&failure));
+            status.ready = false;
+            assert_eq!(obstacle(&status, Goal::Ready, &[], true), Some(&failure));
+        }
+    }
 }

@@ -148,7 +148,15 @@ pub(super) fn perform(
                 .map(drop)
         }
         Task::AwaitAgent(goal) => {
-            verify::service(settings, work.began, *goal, &work.known, work.output)
+            let is_recovery = work.recovery.is_some();
+            verify::service(
+                settings,
+                work.began,
+                *goal,
+                &work.known,
+                is_recovery,
+                work.output,
+            )
         }
         Task::ReloadAgent => activate(host, false),
         Task::ReturnPorts { unit, public } => web_server::restore(host, unit, public),
