@@ -264,7 +264,10 @@ impl Traffic {
         }
         let traces = features::observe::traces(config, &core, tasks)?;
         let proxy = proxy.with_tracer(traces.clone().map(|traces| traces as _));
-        let proxy = match roles.gate(database.as_ref(), settings, cluster).await {
+        let proxy = match roles
+            .gate(database.as_ref(), settings, &core.conditions)
+            .await
+        {
             Some(gate) if settings.public.server.is_some() => proxy.with_write_gate(
                 basic_agent_wiring::static_files::gate(gate, cluster.identity().id.as_str()),
             ),

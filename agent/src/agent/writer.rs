@@ -8,12 +8,12 @@ use basic_agent_autopilot::placement::Placement;
 use basic_agent_autopilot::process::User;
 use basic_agent_autopilot::supervisor::{Supervisor, Surroundings};
 use basic_agent_config::{Config, RunOn, Settings};
+use basic_agent_control::conditions::Conditions;
 use basic_agent_wiring::redis::RedisNode;
 use basic_agent_wiring::writer::{self, Writer};
 use basic_agent_wiring::{database, primary};
 use basic_balancer::{Target, WriteGate};
 use basic_directories::Directories;
-use basic_membership::Cluster;
 use basic_primary::Primary;
 use basic_sql::Database;
 use basic_writer::Voter;
@@ -142,7 +142,7 @@ impl Roles {
         &self,
         database: Option<&Database>,
         settings: &Settings,
-        cluster: &Cluster,
+        conditions: &Conditions,
     ) -> Option<Arc<dyn WriteGate>> {
         let gate = match self.primary.clone() {
             Some(primary) if self.only_on_writer => writer::admitting_gate(primary),
@@ -152,7 +152,7 @@ impl Roles {
             None => return None,
         };
         Some(if self.only_on_writer {
-            writer::only_on_ready_writer(gate, cluster.clone())
+            writer::only_on_ready_writer(gate, conditions.clone())
         } else {
             gate
         })

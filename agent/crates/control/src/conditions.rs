@@ -131,11 +131,10 @@ impl Conditions {
             let report = peers
                 .get(member.id.as_str())
                 .filter(|report| report.is_fresh());
-            conditions.extend(
-                report
-                    .into_iter()
-                    .flat_map(|report| report.conditions.clone()),
-            );
+            let reported = report.into_iter().flat_map(|report| &report.conditions);
+            // Gossip is newer than a report from the time when it did not arrive.
+            let is_current = |condition: &&NodeCondition| !member.live || !is_gossiped(condition);
+            conditions.extend(reported.filter(is_current).cloned());
             conditions
                 .iter()
                 .any(|condition| condition.kind.makes_unhealthy())
@@ -167,28 +166,34 @@ impl Conditions {
         tokio::join!(self.inform_present(&rpc), self.inform_failed(&rpc));
     }
 
-    /// A node that gossip has given up may only lack UDP, and still send its visitors here. It has a loop of its own,
-    /// because the calls to a node that is down time out.
+    /// A node that gossip has given up may only lack UDP, and still send its visitors here. So it also gets what the
+    /// others learn from gossip. It has a loop of its own, because the calls to a node that is down time out.
     async fn inform_failed(&self, rpc: &Rpc) {
+        let is_failed =
+            |member: &Member| member.state == MemberState::Failed && !member.is_present();
         let mut own = self.own.subscribe();
+        let mut members = self.cluster.watch();
         let mut sent = Vec::new();
         loop {
-            if sent.is_empty() {
-                drop(own.wait_for(|own| !news(own).is_empty()).await);
-            }
-            sleep(REPEAT_INTERVAL).await;
-            sent = news(&own.borrow());
+            drop(members.wait_for(|all| all.iter().any(is_failed)).await);
+            let is_new = own.wait_for(|own| all(own) != sent);
+            let limit = if sent.is_empty() {
+                Duration::MAX
+            } else {
+                REPEAT_INTERVAL
+            };
+            drop(timeout(limit, is_new).await);
+            sent = all(&own.borrow());
             let report = (self.cluster.identity().id.as_str(), &sent);
-            let members = self.cluster.members();
-            let failed = members
-                .iter()
-                .filter(|member| member.state == MemberState::Failed && !member.is_present());
+            let current = self.cluster.members();
+            let failed = current.iter().filter(|member| is_failed(member));
             join_all(
                 failed.map(|member| {
                     rpc.call_even_if_down::<()>(member, METHOD, &report, SEND_TIMEOUT)
                 }),
             )
             .await;
+            sleep(SEND_INTERVAL_MIN).await;
         }
     }
 
@@ -218,16 +223,22 @@ impl PeerReport {
     }
 }
 
-/// What the others cannot learn from gossip. That has the app's verdict, which may stay the same for months.
+fn all(own: &BTreeMap<Observer, Vec<NodeCondition>>) -> Vec<NodeCondition> {
+    own.values().flatten().cloned().collect()
+}
+
+/// What the others cannot learn from gossip.
 fn news(own: &BTreeMap<Observer, Vec<NodeCondition>>) -> Vec<NodeCondition> {
+    let mut conditions = all(own);
+    conditions.retain(|condition| !is_gossiped(condition));
+    conditions
+}
+
+/// Gossip has the app's verdict, which may stay the same for months.
+fn is_gossiped(condition: &NodeCondition) -> bool {
     use ConditionKind::{AppFailing, AppUnchecked, AppWaiting, Updating};
-    let all = own.values().flatten();
-    all.filter(|condition| {
-        !matches!(
-            condition.kind,
-            AppFailing | AppUnchecked | AppWaiting | Updating
-        )
-    })
-    .cloned()
-    .collect()
+    matches!(
+        condition.kind,
+        AppFailing | AppUnchecked | AppWaiting | Updating
+    )
 }

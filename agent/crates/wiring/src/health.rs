@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::app_reason::AppReason;
+use basic_agent_api_types::app_reason::{self, AppReason};
+use basic_agent_api_types::candidacy::ConditionKind;
 pub use basic_agent_api_types::millis;
+use basic_agent_control::conditions::Conditions;
 use basic_balancer::probe::AppHealth;
 use basic_membership::{AnnouncedState, Cluster, Member};
 use basic_os::pace;
@@ -74,6 +76,21 @@ pub fn delay(cluster: &Cluster, node: &str) -> Option<String> {
         }
         _ => None,
     }
+}
+
+/// Like [`delay`], and also if only the peer connection to `node` works, and not gossip.
+pub(crate) fn reported_delay(conditions: &Conditions, node: &str) -> Option<String> {
+    let members = conditions.cluster().members();
+    let member = members.iter().find(|it| it.id.as_str() == node)?;
+    if member.live {
+        return delay(conditions.cluster(), node);
+    }
+    let reported = conditions.of(member);
+    let wait = reported
+        .iter()
+        .find(|condition| condition.kind == ConditionKind::AppWaiting)?;
+    let reason = app_reason::waiting(&wait.reason);
+    Some(format!("the app on {node} is {reason}"))
 }
 
 /// Waits, for a few probes at most, until the app is announced as healthy.

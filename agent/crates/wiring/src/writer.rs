@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_api_types::candidacy::Duty;
+use basic_agent_api_types::candidacy::{ConditionKind, Duty};
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::finding::Severity;
@@ -13,7 +13,6 @@ use basic_agent_config::Settings;
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
-use basic_membership::Cluster;
 use basic_primary::{Permit, Primary};
 use basic_sql::{Code, Consent, Database, Error, Override, Primary as _, Topology};
 use tokio::sync::watch;
@@ -74,6 +73,19 @@ impl Writer {
             duty: duty(settings),
             ..self
         }
+    }
+
+    /// Why a request that only `node` may serve must wait, as far as this node knows.
+    #[doc(hidden)]
+    pub fn delay(&self, node: &str) -> Option<String> {
+        crate::health::reported_delay(self.conditions.as_ref()?, node)
+    }
+
+    /// Whether this node loses many packets to the others.
+    #[doc(hidden)]
+    pub fn is_lossy(&self) -> bool {
+        let conditions = self.conditions.as_ref();
+        conditions.is_some_and(|conditions| conditions.has(ConditionKind::PacketLoss))
     }
 
     /// The Redis that follows this writer.
@@ -236,15 +248,18 @@ impl Monitored for Writer {
 pub fn only_on_writer(gate: Arc<dyn WriteGate>) -> Arc<dyn WriteGate> {
     Arc::new(OnlyOnWriter {
         gate,
-        cluster: None,
+        conditions: None,
     })
 }
 
 /// Like [`only_on_writer`], and makes requests wait while the writer announces that its app cannot serve.
 #[doc(hidden)]
-pub fn only_on_ready_writer(gate: Arc<dyn WriteGate>, cluster: Cluster) -> Arc<dyn WriteGate> {
-    let cluster = Some(cluster);
-    Arc::new(OnlyOnWriter { gate, cluster })
+pub fn only_on_ready_writer(
+    gate: Arc<dyn WriteGate>,
+    conditions: Conditions,
+) -> Arc<dyn WriteGate> {
+    let conditions = Some(conditions);
+    Arc::new(OnlyOnWriter { gate, conditions })
 }
 
 /// Pins writes to the writer, and with SQLite holds their responses until a standby has them.
@@ -266,7 +281,7 @@ pub fn admitting_gate(primary: Primary) -> Arc<dyn WriteGate> {
 #[derive(Debug)]
 struct OnlyOnWriter {
     gate: Arc<dyn WriteGate>,
-    cluster: Option<Cluster>,
+    conditions: Option<Conditions>,
 }
 
 #[derive(Debug)]
@@ -287,7 +302,7 @@ impl WriteGate for OnlyOnWriter {
     }
 
     fn delay(&self, writer: &EndpointId) -> Option<String> {
-        crate::health::delay(self.cluster.as_ref()?, writer.as_str())
+        crate::health::reported_delay(self.conditions.as_ref()?, writer.as_str())
     }
 
     fn covers_reads(&self) -> bool {

@@ -146,7 +146,7 @@ impl SafetyMonitor {
         safety.candidates = self.writer.candidates(&writer.status);
         let needs_writer = writer.app_on_writer || report.mode == basic_sql::Topology::Primary;
         let only = report.writer.as_deref().filter(|_| writer.app_on_writer);
-        let delay = only.and_then(|node| basic_agent_wiring::health::delay(&self.cluster, node));
+        let delay = only.and_then(|node| self.writer.delay(node));
         let is_waiting = writer.app_on_writer && (only.is_none() || delay.is_some());
         safety.site = match site::judge(&safety.candidates, only) {
             _ if needs_writer && safety.outage.is_some() => SiteState::Down,
@@ -297,6 +297,7 @@ impl SafetyMonitor {
         };
         Live {
             own: self.node(),
+            is_lossy: self.writer.is_lossy(),
             nodes: members
                 .iter()
                 .filter(is_live)

@@ -9,6 +9,8 @@ use basic_sql::{Code, Error, State, Topology};
 /// The members whose heartbeats are current.
 pub(super) struct Live {
     pub(super) own: String,
+    /// This node loses many packets to the others.
+    pub(super) is_lossy: bool,
     pub(super) nodes: BTreeSet<String>,
     /// How many of them have caught up and are not witnesses.
     pub(super) replicas: usize,
@@ -72,8 +74,14 @@ pub(super) fn include_redis(safety: &mut Safety, redis: DatabaseStatus, live: &L
 
 /// Why this node accepts no writes.
 pub(super) fn outage(status: &DatabaseStatus, live: &Live) -> Option<String> {
-    let refusal =
-        own_problems(status, live).find(|it| matches!(it.code, Code::NoWriter | Code::Isolated));
+    // Over a lossy link, the statuses of a working writer pause for seconds. Such a node runs no visitor's request.
+    let is_only_unheard = live.is_lossy
+        && (status.report.writer.as_ref())
+            .is_some_and(|writer| *writer != live.own && live.nodes.contains(writer));
+    let refusal = own_problems(status, live).find(|problem| match problem.code {
+        Code::NoWriter => !is_only_unheard,
+        code => code == Code::Isolated,
+    });
     // The store's reports travel by TCP, so they may arrive while gossip's datagrams do not.
     let reports = |node: &String| {
         status
@@ -110,10 +118,31 @@ mod tests {
             json!({"mode": "primary", "writer": "a", "nodes": nodes, "failover": failover});
         let live = Live {
             own: "b".to_owned(),
+            is_lossy: false,
             nodes: names(live).into_iter().collect(),
             replicas: 3,
         };
         judge(&serde_json::from_value(status).unwrap(), &live)
+    }
+
+    #[test]
+    fn a_lossy_node_does_not_take_a_live_writers_pause_for_an_outage() {
+        let problem = Error::new(Code::NoWriter, "no writer");
+        let nodes = [json!({"node": "b", "state": "ready", "problems": [problem]})];
+        let status = json!({"mode": "primary", "writer": "a", "nodes": nodes});
+        let status = serde_json::from_value(status).unwrap();
+        let is_reported = |is_lossy, nodes: &str| {
+            let live = Live {
+                own: "b".to_owned(),
+                is_lossy,
+                nodes: nodes.chars().map(String::from).collect(),
+                replicas: 3,
+            };
+            outage(&status, &live).is_some()
+        };
+        assert!(!is_reported(true, "abc"));
+        assert!(is_reported(true, "bc"));
+        assert!(is_reported(false, "abc"));
     }
 
     #[test]
