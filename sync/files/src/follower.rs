@@ -27,7 +27,9 @@ const BUSY_MAX: usize = 1024;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Reserves paths, so that two sessions do not fetch the same content. The claim of a silent peer's session does not
-/// count. Neither does a slow peer's against a quick one, whose own files would wait behind it.
+/// count. Neither does a slow peer's against a quick one, whose own files would wait behind it. Nor does that
+/// of a node that is out of sync against one that is in sync: a writer that has lost its role over a bad link must not
+/// keep its successor's files from being confirmed.
 struct Claim<'a> {
     tree: &'a Tree,
     peer: &'a str,
@@ -179,7 +181,7 @@ impl<'a> Claim<'a> {
         let mut changes = tree.fetching.subscribe();
         let mut is_claimed = false;
         while !is_claimed {
-            let overruled = {
+            let mut overruled = {
                 let followers = &tree.progress.borrow().followers;
                 let is_quick = !followers.get(peer).is_some_and(Follower::is_slow);
                 let overruled = followers
@@ -187,6 +189,10 @@ impl<'a> Claim<'a> {
                     .filter(|(_, it)| it.is_silent || is_quick && it.is_slow());
                 Vec::from_iter(overruled.map(|(node, _)| node.clone()))
             };
+            let out_of_sync = tree.out_of_sync.lock().clone();
+            if !out_of_sync.iter().any(|node| node == peer) {
+                overruled.extend(out_of_sync);
+            }
             tree.fetching.send_if_modified(|fetching| {
                 is_claimed = keys.iter().all(|key| {
                     fetching

@@ -282,6 +282,15 @@ impl Directories {
 
     /// Sets the other nodes of the cluster.
     pub fn set_members(&self, members: Members) {
+        let out_of_sync = members.iter().filter(|(_, member)| !member.is_in_sync);
+        let out_of_sync = Vec::from_iter(out_of_sync.map(|(node, _)| node.clone()));
+        for tree in &self.0.trees {
+            if std::mem::replace(&mut *tree.out_of_sync.lock(), out_of_sync.clone()) != out_of_sync
+            {
+                // The sessions that wait for a claim check it again.
+                tree.fetching.send_modify(|_| {});
+            }
+        }
         (self.0.members).send_if_modified(|old| std::mem::replace(old, members.clone()) != members);
     }
 

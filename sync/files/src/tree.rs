@@ -74,6 +74,8 @@ pub(crate) struct Tree {
     pub(crate) sessions: watch::Sender<CancellationToken>,
     /// The paths whose content a session is fetching, each with that session's peer.
     pub(crate) fetching: watch::Sender<HashMap<Key, String>>,
+    /// The other nodes that are neither the writer nor one of its in-sync standbys.
+    pub(crate) out_of_sync: Mutex<Vec<String>>,
     pub(crate) problems: Mutex<BTreeMap<ProblemKind, BTreeMap<Key, Problem>>>,
     /// Some directory has no inotify watch.
     pub(crate) is_unwatched: AtomicBool,
@@ -141,6 +143,7 @@ impl Tree {
             storage: Mutex::default(),
             sessions: watch::Sender::new(sessions),
             fetching: watch::Sender::default(),
+            out_of_sync: Mutex::default(),
             problems: Mutex::default(),
             is_unwatched: AtomicBool::new(false),
             is_refilling: watch::Sender::new(false),

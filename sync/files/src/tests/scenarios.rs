@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::{Cluster, TIMEOUT, filled, has_problem, until, write};
 use crate::entry::{Content, Entry, now};
-use crate::{Config, Directories, Kept, Outcome, ProblemKind};
+use crate::{Config, Directories, Kept, Member, Outcome, ProblemKind};
 
 #[tokio::test]
 async fn every_kind_of_path_is_everywhere_when_its_response_is_released() {
@@ -501,6 +501,21 @@ async fn a_transfer_from_a_slow_node_does_not_hold_up_the_same_file_from_a_quick
         let slow = progress.followers.entry("slow".to_owned()).or_default();
         slow.lagged = Some(std::time::Instant::now());
     });
+    let outcome = timeout(TIMEOUT / 3, cluster.upload(0, "video", "video")).await;
+    assert_eq!(outcome, Ok(Outcome::Replicated));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stalled_transfer_from_a_former_writer_does_not_hold_up_its_successor() {
+    let cluster = Cluster::start_with(2, |_| {}).await;
+    let standby = cluster.node(1);
+    let mut members = standby.0.members.borrow().clone();
+    let mut former = Member::new(([127, 0, 0, 1], 0).into());
+    (former.is_live, former.is_in_sync) = (false, false);
+    members.insert("former".to_owned(), former);
+    standby.set_members(members);
+    (standby.0.trees[0].fetching)
+        .send_modify(|claims| drop(claims.insert(b"video".to_vec(), "former".to_owned())));
     let outcome = timeout(TIMEOUT / 3, cluster.upload(0, "video", "video")).await;
     assert_eq!(outcome, Ok(Outcome::Replicated));
 }
