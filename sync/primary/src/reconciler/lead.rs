@@ -35,6 +35,8 @@ const LOSSY_TRANSACTIONS_MAX: Duration = Duration::from_millis(500);
 const PROCESSES_MAX: Duration = Duration::from_secs(20);
 /// How long the server may take to stop writing, and the successor to receive the rest.
 const QUIESCE_MAX: Duration = Duration::from_secs(2);
+/// The same on a host that loses packets. If its server stopped before the successor had the rest, it would stay the writer.
+const LOSSY_QUIESCE_MAX: Duration = Duration::from_secs(10);
 /// A promotion that takes longer is reported.
 const PROMOTION_NOTICE: Duration = Duration::from_secs(3);
 const WARNINGS_INTERVAL: Duration = Duration::from_secs(30);
@@ -362,7 +364,12 @@ impl Reconciler {
             self.until_successor_has(&end).await;
             Ok::<_, Error>(true)
         };
-        timeout(QUIESCE_MAX, quiescing).await == Ok(Ok(true))
+        let limit = if primary.view().host.is_lossy {
+            LOSSY_QUIESCE_MAX
+        } else {
+            QUIESCE_MAX
+        };
+        timeout(limit, quiescing).await == Ok(Ok(true))
     }
 
     /// Waits for the requests, then for the writer's processes, and then for the other clients' transactions.

@@ -100,6 +100,16 @@ fn redis_moves_towards_a_cluster_writer_to_which_the_link_is_cut() {
     assert_eq!(wanted(&view), [false, true, false]);
     view.peers.insert("c".to_owned(), Status::default());
     assert_eq!(wanted(&view), [false, false, true]);
+
+    // A writer that loses packets is heard by one node and then by the other. Redis does not chase it.
+    view.peers.get_mut("c").unwrap().is_lossy = true;
+    view.note_lossy_cluster_writer();
+    view.peers.remove("c");
+    view.note_lossy_cluster_writer();
+    assert_eq!(wanted(&view), [true, true, true]);
+    view.peers.insert("c".to_owned(), Status::default());
+    view.note_lossy_cluster_writer();
+    assert_eq!(wanted(&view), [false, false, true]);
 }
 
 #[test]

@@ -114,6 +114,8 @@ pub(super) struct View {
     pub(super) knows_members: bool,
     pub(super) is_drained: bool,
     pub(super) is_lossy: bool,
+    /// The cluster's writer, if its last status said that it loses packets. Its status is then missing at times.
+    lossy_cluster_writer: Option<String>,
     pub(super) is_leaving: bool,
     pub(super) shutdown: Option<Shutdown>,
     pub(super) local: Local,
@@ -180,6 +182,7 @@ impl Store for View {
         }
         (self.rejection).take_if(|(_, at)| now >= *at + REJECTION_TIME);
         self.follow_drain(now);
+        self.note_lossy_cluster_writer();
         self.advance_position();
         self.own = self.describe(now);
         self.follow_restarts(now);
@@ -227,6 +230,7 @@ impl View {
             knows_members: false,
             is_drained: false,
             is_lossy: false,
+            lossy_cluster_writer: None,
             is_leaving: false,
             shutdown: None,
             local: Local::default(),
@@ -633,12 +637,24 @@ impl View {
         }
     }
 
+    pub(super) fn note_lossy_cluster_writer(&mut self) {
+        if let Some(writer) = self.cluster.as_ref().map(|record| &record.writer.name)
+            && let Some(status) = self.status(writer)
+        {
+            self.lossy_cluster_writer = status.is_lossy.then(|| writer.clone());
+        }
+    }
+
     /// Whether Redis should move to this node. Its place is on the cluster's writer, where the app may run alone. If the
-    /// link to that one is cut, a node that reaches both passes it on.
+    /// link to that one is cut, a node that reaches both passes it on. A link that loses packets comes and goes, so Redis
+    /// then stays where it is.
     pub(super) fn is_wanted(&self, node: &str) -> bool {
         let Some(record) = &self.cluster else {
             return true;
         };
+        if self.lossy_cluster_writer.as_ref() == Some(&record.writer.name) {
+            return true;
+        }
         match self.status(&record.writer.name) {
             Some(_) => record.writer.name == node,
             None => (self.peers.get(node)).is_some_and(|peer| peer.sees_cluster_writer),
