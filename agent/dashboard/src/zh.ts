@@ -276,6 +276,7 @@ export const messages = {
   Recovery: "灾难恢复",
   "Recovery point": "恢复点",
   "Redis writer": "Redis 写入节点",
+  "Writer of the database {0}": "数据库 {0} 的写入节点",
   "Release to": "发布范围",
   "Remove split": "取消切分",
   Replicas: "副本",

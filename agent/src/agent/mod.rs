@@ -278,7 +278,10 @@ impl Agent {
             if roles.placement.is_some() {
                 roles.writer.started().await;
             }
-            roles.writer.redis().started().await;
+            tokio::join!(
+                roles.writer.redis().started(),
+                roles.writer.databases().started()
+            );
             supervisor.start().await;
             if supervisor.is_running() {
                 health::announced_healthy(&cluster).await;
@@ -343,8 +346,13 @@ impl Agent {
             }
         };
         let redis = self.roles.writer.redis().clone();
-        let ((), is_joint, is_redis_joint) =
-            tokio::join!(withdrawing, asking, redis.stops_with_all());
+        let databases = self.roles.writer.databases().clone();
+        let ((), is_joint, is_redis_joint, departure) = tokio::join!(
+            withdrawing,
+            asking,
+            redis.stops_with_all(),
+            databases.announce_stop()
+        );
         self.draining.send_replace(true);
         let limit = config.shutdown_timeout();
         let drain_began = Instant::now();
@@ -407,6 +415,7 @@ impl Agent {
                 voter.leave().await;
             }
         };
+        let resigning = async { tokio::join!(resigning, databases.leave(&departure)) };
         if timeout(RESIGN_MAX, resigning).await.is_err() {
             warn!(
                 "no other node has taken this node's role or vote; the cluster may wait for its return"
@@ -420,7 +429,7 @@ impl Agent {
                 "no other node has taken this node's role or vote for Redis; it may wait for this node's return"
             );
         }
-        tokio::join!(self.roles.writer.stop(), redis.stop());
+        tokio::join!(self.roles.writer.stop(), redis.stop(), databases.stop());
         self.replica.end_writes();
         if !self.replica.flush(FLUSH_MAX).await {
             warn!(

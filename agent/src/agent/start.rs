@@ -169,6 +169,7 @@ impl Agent {
             features,
             directories,
             Some(redis),
+            traffic.roles.writer.databases().clone(),
             Some(local),
         );
         let requests_cut = Arc::clone(state.requests_cut());

@@ -228,6 +228,7 @@ impl Traffic {
             let running = opened.run(core.advertised, records.clone(), directories.clone());
             tasks.spawn("database server", running);
         }
+        roles.writer.databases().allow_start();
         // A link decides which id offsets the database may use.
         if let Some(replicating) = replicating {
             let (fenced, cluster, own) = (

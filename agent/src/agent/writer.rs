@@ -9,6 +9,7 @@ use basic_agent_autopilot::process::User;
 use basic_agent_autopilot::supervisor::{Supervisor, Surroundings};
 use basic_agent_config::{Config, RunOn, Settings};
 use basic_agent_control::conditions::Conditions;
+use basic_agent_wiring::databases::{self, Databases};
 use basic_agent_wiring::redis::RedisNode;
 use basic_agent_wiring::writer::{self, Writer};
 use basic_agent_wiring::{database, primary};
@@ -67,6 +68,19 @@ impl Roles {
             supervisor.clone(),
             directories,
         );
+        let parts = databases::Parts {
+            conditions: core.conditions.clone(),
+            rpc: rpc.clone(),
+            records: core.records.clone(),
+            address: core.advertised,
+            first: primary.clone(),
+            launcher: database_server::launcher(),
+            barrier: barrier.clone(),
+        };
+        let (databases, running) =
+            Databases::open(settings, &parts).map_err(RunError::feature("[databases]"))?;
+        tasks.spawn("further database servers", running);
+        supervisor.include_databases(databases.clone());
         let only_on_writer = settings.run_on == RunOn::Writer;
         let placement = voter
             .as_ref()
@@ -116,6 +130,7 @@ impl Roles {
             only_on_writer,
         )
         .with_redis(redis)
+        .with_databases(databases)
         .with_conditions(core.conditions.clone(), settings);
         Ok(Self {
             writer,

@@ -103,6 +103,7 @@ fn start_backups(
         reloader: context.reloader.clone(),
         database: context.database.cloned(),
         primary: roles.primary.clone(),
+        databases: roles.writer.databases().clone(),
         directories: context.directories.cloned(),
         redis: roles.writer.redis().clone(),
         mirror: roles

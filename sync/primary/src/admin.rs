@@ -31,6 +31,7 @@ const BACKLOG_TIMEOUT: Duration = Duration::from_secs(45);
 const BACKLOG_MAX: Duration = Duration::from_secs(1);
 /// How long a standby may take to apply the log before it is compared.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+const EXTENSIONS_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Checksums = BTreeMap<String, String>;
 
@@ -79,6 +80,44 @@ pub async fn examine(config: Config) -> Result<Plan> {
 /// If that server is not installed, is too old, or does not fit the data directory.
 pub async fn installed_version(config: Config) -> Result<String> {
     Ok(engine::open(&Arc::new(config)).await?.version().to_owned())
+}
+
+/// The PostgreSQL extensions that the databases at the URL's address use.
+///
+/// # Errors
+/// If the server cannot be asked in time.
+pub async fn used_extensions(config: Config) -> Result<BTreeSet<String>> {
+    let config = Arc::new(config);
+    let url = config.endpoint();
+    if !url.is_postgres {
+        return Ok(BTreeSet::new());
+    }
+    let asking = async {
+        let engine = engine::open(&config).await?;
+        engine
+            .connect_to(url.host, url.port)
+            .await?
+            .extensions()
+            .await
+    };
+    let late = |_| {
+        Error::new(
+            Code::Busy,
+            "the server does not list its extensions in time",
+        )
+    };
+    timeout(EXTENSIONS_TIMEOUT, asking).await.map_err(late)?
+}
+
+/// Those of the extensions that the server which the agent would run does not have.
+///
+/// # Errors
+/// If that server, or its `pg_config`, is not installed.
+pub async fn missing_extensions(config: Config, names: &BTreeSet<String>) -> Result<Vec<String>> {
+    engine::open(&Arc::new(config))
+        .await?
+        .missing_extensions(names)
+        .await
 }
 
 /// Makes the data directory an ordinary server's, while the agent is stopped.

@@ -52,9 +52,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{sleep_until, timeout};
 
-#[doc(hidden)]
-pub use admin::installed_version;
 pub use admin::{examine, shell, uninstall};
+#[doc(hidden)]
+pub use admin::{installed_version, missing_extensions, used_extensions};
 pub use backup::drill::{Checked, check_dump, check_sqlite};
 #[doc(hidden)]
 pub use backup::empty_server::try_server;

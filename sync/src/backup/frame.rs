@@ -33,7 +33,22 @@ pub(super) const FILES: [u8; 4] = 0x184D_2A51_u32.to_le_bytes();
 pub(super) const NOTES: [u8; 4] = 0x184D_2A52_u32.to_le_bytes();
 /// Like [`ATTACHMENT`], for a chunk of the snapshot of Redis.
 pub(super) const REDIS: [u8; 4] = 0x184D_2A53_u32.to_le_bytes();
+/// Like [`ATTACHMENT`], for a chunk of the first further database's dump. The other dumps have the next numbers.
+const FURTHER_DUMP: u32 = 0x184D_2A58;
+/// zstd has no more skippable frames.
+const FURTHER_DUMPS_MAX: usize = 8;
 pub(super) type Checksum = [u8; CHECKSUM_BYTES];
+
+/// The magic number of the further database's dump with this index, if there can be one.
+pub(super) fn further_dump_magic(index: usize) -> Option<[u8; 4]> {
+    let offset = u32::try_from(index).ok()?;
+    (index < FURTHER_DUMPS_MAX).then(|| (FURTHER_DUMP + offset).to_le_bytes())
+}
+
+fn further_dump_index(packed: &[u8]) -> Option<usize> {
+    (0..FURTHER_DUMPS_MAX)
+        .find(|index| further_dump_magic(*index).is_some_and(|magic| packed.starts_with(&magic)))
+}
 
 /// What a frame holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -212,9 +227,28 @@ impl Frame {
         self.packed.starts_with(&REDIS)
     }
 
-    /// Whether a frame whose packed content begins so carries a chunk of the attachment or of the files.
+    /// Whether a frame whose packed content begins so carries a chunk of a database or of the files.
     pub fn is_app_data(packed: &[u8]) -> bool {
-        packed.starts_with(&ATTACHMENT) || packed.starts_with(&FILES)
+        packed.starts_with(&ATTACHMENT)
+            || packed.starts_with(&FILES)
+            || further_dump_index(packed).is_some()
+    }
+
+    /// The index of the further database whose dump this frame carries a chunk of, if any.
+    #[doc(hidden)]
+    pub fn further_database(&self) -> Option<usize> {
+        further_dump_index(&self.packed)
+    }
+
+    /// The chunk of the dump of the further database with this index that this frame carries, if any.
+    ///
+    /// # Errors
+    /// [`BackupError::Content`].
+    #[doc(hidden)]
+    pub fn further_dump(&self, index: usize) -> Result<Option<Vec<u8>>, BackupError> {
+        let chunk = self.packed.get(8..);
+        let chunk = chunk.filter(|_| self.further_database() == Some(index));
+        chunk.map(|chunk| self.unpack(chunk)).transpose()
     }
 
     /// The backup's notes, if this frame carries them.

@@ -61,7 +61,8 @@
 //! one compressed chunk, so a reader that does not know attachments sees a frame without writes.
 //! The **files** of the replicated directories follow in the same way, with the next magic number,
 //! and then one frame of **notes** in JSON, which say what the backup omits. An RDB snapshot of
-//! **Redis** precedes the notes, with the fourth magic number.
+//! **Redis** precedes the notes, with the fourth magic number. So do the dumps of up to eight
+//! **further databases**, each with one of the last eight numbers; the notes name them in that order.
 //!
 //! **Encryption** is STREAM (Hoang, Reyhanitabar, Rogaway, Vizár: "Online Authenticated-Encryption
 //! and its Nonce-Reuse Misuse-Resistance", 2015): the nonce of a frame is the prefix (19), its

@@ -173,6 +173,21 @@ impl Backup {
         self.attach_as(super::frame::REDIS, snapshot)
     }
 
+    /// Like [`Backup::attach`], for the dump of the further database with this index.
+    ///
+    /// # Errors
+    /// If the dump cannot be read, or the format has no room for that many.
+    #[doc(hidden)]
+    pub fn attach_further_dump(
+        &mut self,
+        index: usize,
+        dump: &mut impl Read,
+    ) -> io::Result<Option<Bytes>> {
+        let magic = super::frame::further_dump_magic(index)
+            .ok_or_else(|| io::Error::other("a backup cannot hold that many databases"))?;
+        self.attach_as(magic, dump)
+    }
+
     /// Adds notes about the attachments as one frame, before the first [`Backup::next_bytes`].
     ///
     /// # Errors

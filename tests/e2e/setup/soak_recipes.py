@@ -352,9 +352,11 @@ def prepare_jobfirst(machine):
     for version in "v43", "v42", "v41":
         build_jobfirst(machine, version)
     give(machine, ".env", "SERVER_PORT=8080\n")
-    type_in(machine, "mkdir old")
+    give(machine, "jobfirst-core-config.yaml", "name: jobfirst\n")
+    type_in(machine, "mkdir old resumes")
     type_block(machine, "services.md", "useradd")
-    type_block(machine, "services.md", "OLD_UPLOADS", {"OLD_UPLOADS": "old"})
+    type_block(machine, "services.md", "/srv/configs")
+    type_block(machine, "services.md", "OLD_UPLOADS", {"OLD_UPLOADS": "old", "RESUMES": "resumes"})
     type_block(machine, "services.md", "Description=Basic Server")
     type_block(machine, "services.md", "Description=JobFirst")
     machine.sh("systemctl daemon-reload")
@@ -371,7 +373,7 @@ def install_update_script(machine):
 def set_up_jobfirst(machines):
     """The pages must arrive at the recipe's units, health checks, directories and routes."""
     first, second, third = machines
-    first.sh("runuser -u jobfirst -- touch /srv/jobfirst/resume-service/uploads/cv.pdf")
+    first.sh("runuser -u jobfirst -- touch /srv/jobfirst/company-service/uploads/logo.png")
     type_block(first, "services.md", "enable --now")
     for port in jobfirst_ports().values():
         wait(Client(first, port).send, "GET", "/health")
@@ -390,7 +392,7 @@ def set_up_jobfirst(machines):
         assert settings["app"].items() >= recipe["app"].items()
         for name, service in recipe["services"].items():
             assert settings["services"][name].items() >= service.items()
-        machine.sh("test -e /srv/jobfirst/resume-service/uploads/cv.pdf")
+        machine.sh("test -e /srv/jobfirst/company-service/uploads/logo.png")
         wait(account_request, machine, PROXY, "login", "ann")
     assert "resume-service starts" in type_in(
         third, Page("agent/docs/zh/logs.md").example("service:")
@@ -438,7 +440,7 @@ def move_to_standby_site(machines, site, bucket):
     assert "stopped cleanly" in type_block(site, "standby-site.md", "backup promote")
     wait(account_request, site, PROXY, "login", "bob")
     assert wait(running_version, site) == "v43"
-    site.sh("test -e /srv/jobfirst/resume-service/uploads/cv.pdf")
+    site.sh("test -e /srv/jobfirst/company-service/uploads/logo.png")
     site.sh("grep REDIS_DB /srv/jobfirst/basic-server/.env")
 
 

@@ -131,6 +131,8 @@ pub enum Duty {
     Rows,
     /// Be the writer of Redis.
     Redis,
+    /// Be the writer of a server of `[databases.NAME]`, whose own election knows the state of that server.
+    FurtherDatabase,
 }
 
 /// How well a node would do a duty. A greater rank is better.
@@ -348,12 +350,13 @@ impl ConditionKind {
     }
 
     fn rank(self, duty: Duty) -> Rank {
-        use Duty::{Database, Redis, Rows, Site, Traffic};
+        use Duty::{Database, FurtherDatabase, Redis, Rows, Site, Traffic};
         match (self, duty) {
             (Self::Unreachable | Self::Dormant, _)
             | (Self::NotInSync, Traffic | Database | Site | Rows)
             | (Self::Starting | Self::Stopping, Traffic | Rows)
             | (Self::Drained, Database | Site | Rows | Redis)
+            | (Self::Drained | Self::PacketLoss, FurtherDatabase)
             | (Self::DiskFull | Self::PacketLoss, Database | Site | Rows)
             | (Self::WeightZero | Self::AppUnchecked, Rows)
             | (Self::Updating | Self::Withdrawn, Site | Rows)
@@ -362,6 +365,7 @@ impl ConditionKind {
             | (Self::FilesUnwritable | Self::FilesNotStored, Site) => Rank::LastResort,
             // A stopping node hands over by itself, once it has drained. An updating one would start no job.
             (Self::Stopping | Self::FilesLagging, Database | Site)
+            | (Self::Stopping, FurtherDatabase)
             | (Self::Updating | Self::FilesUnwritable | Self::FilesNotStored, Database)
             | (Self::CodeDiffers | Self::HostDiffers | Self::TestFailed, Site) => {
                 Rank::SecondChoice

@@ -126,6 +126,9 @@ pub struct RedisRestored {
 pub struct BackupNotes {
     /// The names of its directories.
     pub directories: Vec<String>,
+    /// The names of the further database servers whose dumps it has, in their order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub databases: Vec<String>,
     /// What it lacks, in words.
     pub omitted: Vec<String>,
     /// The same, with the reasons. An earlier release has stored none.

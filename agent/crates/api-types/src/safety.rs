@@ -34,6 +34,9 @@ pub struct Safety {
     /// The Redis servers and their writer record, on a node with `[redis]`. `outage` and `redundancy` take them into account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redis: Option<crate::database::DatabaseStatus>,
+    /// The servers of `[databases.NAME]` and their writer records, by name. `redundancy` takes them into account.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub databases: std::collections::BTreeMap<String, crate::database::DatabaseStatus>,
     /// The cluster's last backup drill.
     pub drill: Option<Drill>,
     /// Whether no scheduled drill has finished for two intervals.

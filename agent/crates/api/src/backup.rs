@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use basic_agent_api_types::restore::{Restored, RollbackNote, RollbackStage};
 use basic_agent_api_types::{Attribution, BACKUP_TYPE};
-use basic_agent_autopilot::backups::Contents;
+use basic_agent_autopilot::backups::{Contents, FurtherDumps};
 use basic_agent_config::WITNESS_LABEL;
 use basic_agent_control::maintenance::{BadUpload, Maintenance, RestoreError};
 use basic_agent_control::operations::AuditLog;
@@ -71,8 +71,10 @@ async fn backup(
 ) -> Result<Response, Problem> {
     let permit = transfer(&transfers)?;
     let mut rows = None;
+    let mut further = FurtherDumps::default();
     if database.is_some() && query.collections.is_none() {
         rows = Some(admin?.database.backup().await?);
+        further = FurtherDumps::take(&api.0.databases).await;
     }
     let mut files = None;
     if let Some(directories) = directories.filter(|_| query.collections.is_none()) {
@@ -102,7 +104,9 @@ async fn backup(
         other => Problem::internal(&other),
     })?;
     let is_witness = cluster.metadata().labels.contains_key(WITNESS_LABEL);
-    let mut contents = Contents::new(backup, rows, files, is_witness).with_redis(snapshot);
+    let mut contents = Contents::new(backup, rows, files, is_witness)
+        .with_redis(snapshot)
+        .with_databases(further);
     // The paths of the hosts are not for a tenant.
     if query.collections.is_none() && caller.require_verified_admin("").is_ok() {
         contents.name_unreplicated(&api.records);

@@ -43,6 +43,8 @@ pub(super) struct Admin {
     audit: AuditLog,
     caller: Caller,
     pub(super) database: Database,
+    /// The name of a further server.
+    name: Option<String>,
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -63,7 +65,7 @@ struct Repair {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-struct Restore {
+pub(super) struct Restore {
     #[serde(default)]
     delete_newer: bool,
     /// Restore the whole database. One that has rows is refused, or with `delete_newer` saved and replaced.
@@ -105,7 +107,7 @@ async fn writer(State(monitor): State<Monitor>) -> Json<DatabaseStatus> {
 
 /// Returns the grants that the agent needs and the SQL that it installs.
 #[utoipa::path(get, path = "/v1/database/plan", responses((status = 200, body = Plan)))]
-async fn plan(admin: Admin) -> Reply<Plan> {
+pub(super) async fn plan(admin: Admin) -> Reply<Plan> {
     Ok(Json(admin.database.plan().await?))
 }
 
@@ -113,7 +115,10 @@ async fn plan(admin: Admin) -> Reply<Plan> {
 #[utoipa::path(put, path = "/v1/database/writer", request_body = SetWriter,
     responses((status = 200, body = DatabaseStatus)))]
 #[expect(clippy::disallowed_methods, reason = "the request is an operator's")]
-async fn set_writer(admin: Admin, JsonBody(request): JsonBody<SetWriter>) -> Reply<DatabaseStatus> {
+pub(super) async fn set_writer(
+    admin: Admin,
+    JsonBody(request): JsonBody<SetWriter>,
+) -> Reply<DatabaseStatus> {
     admin
         .record(
             "database-writer",
@@ -228,7 +233,7 @@ async fn schema_apply(admin: Admin, JsonBody(request): JsonBody<ApplySchema>) ->
 
 /// Compares the rows of all nodes.
 #[utoipa::path(post, path = "/v1/database/verify", responses((status = 200, body = Verification)))]
-async fn verify(admin: Admin) -> Reply<Verification> {
+pub(super) async fn verify(admin: Admin) -> Reply<Verification> {
     Ok(Json(admin.database.verify().await))
 }
 
@@ -252,7 +257,7 @@ async fn repair(
 /// Resolves a database whose rows differ from the cluster's.
 #[utoipa::path(post, path = "/v1/database/adopt", request_body = Option<Adopt>,
     responses((status = 200, body = Outcome)))]
-async fn adopt(admin: Admin, JsonBody(request): JsonBody<Adopt>) -> Reply<Outcome> {
+pub(super) async fn adopt(admin: Admin, JsonBody(request): JsonBody<Adopt>) -> Reply<Outcome> {
     if !request.as_source && admin.database.report().nodes.len() == 1 {
         let problem = Problem::conflict("last-member", "there is no other node to copy from");
         return Err(problem.with_next("join a cluster first, or use --as-source"));
@@ -281,7 +286,7 @@ async fn uninstall(admin: Admin, JsonBody(request): JsonBody<Attribution>) -> Re
 /// Restores the database attachment of a backup. A truncated one is rejected.
 #[utoipa::path(post, path = "/v1/database/restore", params(Restore),
     request_body(content_type = BACKUP_TYPE, content = String), responses((status = 200, body = basic_sql::Restored)))]
-async fn restore(
+pub(super) async fn restore(
     admin: Admin,
     State(transfers): State<Arc<Semaphore>>,
     Params(query): Params<Restore>,
@@ -323,23 +328,36 @@ impl FromRequestParts<Api> for Admin {
                 .with_code("not-configured")
                 .with_next("set [database] url and restart the agent"));
         };
+        Self::new(api, caller, database, None)
+    }
+}
+
+impl Admin {
+    pub(super) fn new(
+        api: &Api,
+        caller: Caller,
+        database: Database,
+        name: Option<&str>,
+    ) -> Result<Self, Problem> {
         caller.require_verified_admin("access to database rows and commands")?;
         Ok(Self {
             audit: api.operations.audit().clone(),
             caller,
             database,
+            name: name.map(str::to_owned),
         })
     }
-}
 
-impl Admin {
-    async fn record(
+    pub(super) async fn record(
         &self,
         action: &str,
         by: Option<String>,
         why: Option<String>,
-        request: Value,
+        mut request: Value,
     ) -> Result<(), Problem> {
+        if let Some(name) = &self.name {
+            request["database"] = json!(name);
+        }
         let actor = self.caller.actor(by, why)?;
         Ok(self.audit.note(action, &actor, request).await?)
     }

@@ -14,6 +14,7 @@ mod conditions;
 mod dashboard;
 mod data;
 mod database;
+mod databases;
 #[doc(hidden)]
 pub mod deploy;
 pub mod directories;
@@ -88,6 +89,7 @@ use basic_agent_control::servers::Registry;
 use basic_agent_delivery::sync_tasks::SyncTasks;
 use basic_agent_observe::events::Events;
 use basic_agent_peer::{ClientCertificate, Statistics};
+use basic_agent_wiring::databases::Databases;
 use basic_agent_wiring::redis::RedisNode;
 use basic_directories::Directories;
 
@@ -161,6 +163,7 @@ struct Shared {
     directories: OnceLock<Directories>,
     /// The released [`Api::include_redis`] sets it late.
     redis: OnceLock<RedisNode>,
+    databases: Databases,
 }
 
 /// What features add to the API.
@@ -194,7 +197,15 @@ impl Api {
 
     /// Creates the API with features.
     pub fn with_features(parts: Parts, monitor: Monitor, features: Features) -> Self {
-        Self::with_stores(parts, monitor, features, None, None, None)
+        Self::with_stores(
+            parts,
+            monitor,
+            features,
+            None,
+            None,
+            Databases::default(),
+            None,
+        )
     }
 
     /// Creates the API with features, and with the stores that its backups include besides the database.
@@ -205,6 +216,7 @@ impl Api {
         mut features: Features,
         directories: Option<Directories>,
         redis: Option<RedisNode>,
+        databases: Databases,
         local: Option<Arc<LocalAccess>>,
     ) -> Self {
         let access = Arc::new(access::Access::new(&parts, local));
@@ -226,6 +238,7 @@ impl Api {
             features,
             directories: directories.map(OnceLock::from).unwrap_or_default(),
             redis: redis.map(OnceLock::from).unwrap_or_default(),
+            databases,
         }))
     }
 
@@ -331,6 +344,7 @@ fn routes(api: Api) -> Router {
         .merge(sync_tasks::routes())
         .merge(verify::routes())
         .merge(database::routes())
+        .merge(databases::routes())
         .merge(redis::routes())
         .with_state(api);
     let all = features

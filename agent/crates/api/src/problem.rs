@@ -58,6 +58,12 @@ impl Problem {
         self
     }
 
+    /// Rewrites the next step, if there is one.
+    pub(super) fn map_next(mut self, rewrite: impl FnOnce(&str) -> String) -> Self {
+        self.0.next = self.0.next.as_deref().map(rewrite);
+        self
+    }
+
     /// Names the batch operation that failed.
     pub(super) fn of_operation(mut self, index: usize, name: &str) -> Self {
         self.0.detail = format!("operations[{index}] ({name}): {}", self.0.detail);

@@ -60,6 +60,8 @@ pub(crate) struct Context {
     pub(crate) withdrawal: watch::Sender<Option<NodeCondition>>,
     /// The released constructor lacks it, so `Supervisor::observe_with` sets it late.
     pub(crate) cluster: OnceLock<ClusterParts>,
+    /// The further database servers, which are opened after the supervisor.
+    pub(crate) databases: OnceLock<basic_agent_wiring::databases::Databases>,
     /// What the current failure of the writer's app is put down to.
     pub(crate) blame: watch::Sender<Blame>,
     /// While this is set, a new writer starts nothing, because its database is being migrated.

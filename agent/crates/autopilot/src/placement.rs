@@ -206,6 +206,9 @@ impl Placement {
                 if let Some(primary) = &self.primary {
                     primary.app_permission_changes(false).await;
                 }
+                if let Some(databases) = self.supervisor.context.databases.get() {
+                    databases.gathered().await;
+                }
                 while !self.update(|lease, now, quorum, age| lease.acquire(term, now, quorum, age))
                 {
                     sleep(POLL_INTERVAL).await;

@@ -116,6 +116,7 @@ impl Supervisor {
             proxies: OnceLock::new(),
             withdrawal: watch::Sender::new(None),
             cluster: OnceLock::new(),
+            databases: OnceLock::new(),
             blame: watch::Sender::default(),
             is_migrating: watch::Sender::new(false),
             is_updating: watch::Sender::new(false),
@@ -184,6 +185,13 @@ impl Supervisor {
             primary,
         });
         self.context.changed.send_replace(());
+    }
+
+    /// Also asks the further database servers about locks, and lets a new writer's processes wait for them. Call it
+    /// before the start.
+    #[doc(hidden)]
+    pub fn include_databases(&self, databases: basic_agent_wiring::databases::Databases) {
+        let _ = self.context.databases.set(databases);
     }
 
     /// Sets the account of the app and the jobs. Call it before the start.

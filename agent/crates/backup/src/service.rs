@@ -10,6 +10,7 @@ use basic_agent_config::{Loaded, Settings};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
+use basic_agent_wiring::databases::Databases;
 use basic_agent_wiring::redis::RedisNode;
 use basic_agent_wiring::reload::Reloader;
 use basic_directories::Directories;
@@ -40,6 +41,7 @@ pub struct Node {
     pub reloader: Arc<Reloader>,
     pub database: Option<Database>,
     pub primary: Option<Primary>,
+    pub databases: Databases,
     pub directories: Option<Directories>,
     pub redis: RedisNode,
     pub mirror: Option<Arc<dyn crate::mirror::Keeper>>,
@@ -97,7 +99,7 @@ impl Service {
                 place.access.inherit(&earlier.access).await;
             }
             self.current.send_replace(backups.clone());
-            drills.follow(&settings, &settings.offsite, backups.clone());
+            drills.follow_settings(&settings, backups.clone());
             let cluster = self.node.cluster.clone();
             let running = async move {
                 match backups {
@@ -186,7 +188,10 @@ impl CurrentBackups {
     /// On the writer, stores all that the continuous backup still lacks. Elsewhere, and without one, there is nothing to do.
     pub async fn flush(&self, occasion: Occasion) -> io::Result<()> {
         match self.get().and_then(|it| it.continuous().cloned()) {
-            Some(continuous) => continuous.flush(occasion).await.map_err(io::Error::other),
+            Some(continuous) => continuous
+                .flush_all(occasion)
+                .await
+                .map_err(io::Error::other),
             None => Ok(()),
         }
     }

@@ -107,13 +107,17 @@ pub(super) fn failure(message: String) -> CliError {
 
 /// `try-server`, which a set-up runs in the agent's unit.
 pub(super) fn try_server(file: PathBuf) -> Result<(), CliError> {
-    let Some(server) = primary::settings(&load(file)?.config, "") else {
-        return Ok(());
-    };
+    let settings = load(file)?.settings();
+    let further = settings
+        .further_databases()
+        .filter_map(|(_, own)| primary::settings(&own, ""));
     let launcher = basic_agent_autopilot::database_server::launcher();
     block_on(async {
-        let tried = basic_primary::try_server(&server, &launcher).await;
-        tried.map_err(|error| failure(format!("{error}; {}", error.next)))
+        for server in primary::settings(&settings, "").into_iter().chain(further) {
+            let tried = basic_primary::try_server(&server, &launcher).await;
+            tried.map_err(|error| failure(format!("{error}; {}", error.next)))?;
+        }
+        Ok(())
     })
 }
 

@@ -35,8 +35,11 @@ pub(super) fn line(
     let parts: Vec<_> = parts
         .map(|(colour, text)| output.paint(colour, &text))
         .collect();
-    let redis = safety.redis.as_ref().map(redis).unwrap_or_default();
-    let data = format!("data: {}\n{redis}", parts.join("; "));
+    let further = safety.databases.iter();
+    let further = further.map(|(name, status)| store(&format!("database {}", shown(name)), status));
+    let stores =
+        String::from_iter(further.chain(safety.redis.iter().map(|status| store("redis", status))));
+    let data = format!("data: {}\n{stores}", parts.join("; "));
     // Scripts expect the line about the data first on a healthy cluster.
     let lines = match safety.site {
         SiteState::Down => {
@@ -66,14 +69,15 @@ fn unfit(safety: &Safety) -> String {
     lines.collect()
 }
 
-fn redis(status: &DatabaseStatus) -> String {
+/// The line of a store that has a writer of its own.
+fn store(title: &str, status: &DatabaseStatus) -> String {
     let writer = status.report.writer.as_deref().unwrap_or("none");
     let standbys = match status.failover.standbys.join(", ") {
         names if names.is_empty() => "none".to_owned(),
         names => names,
     };
     let (writer, standbys) = (shown(writer), shown(&standbys));
-    format!("redis: writer {writer}; in-sync standbys: {standbys}\n")
+    format!("{title}: writer {writer}; in-sync standbys: {standbys}\n")
 }
 
 fn redundancy(safety: &Safety) -> (Option<Colour>, String) {

@@ -263,15 +263,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// Redis has a writer of its own, which may have been another node.
+    /// Redis and each further database have a writer of their own, which may have been another node.
     fn has_all_data(&self) -> bool {
-        let has_redis = |safety: Safety| {
-            safety
-                .redis
-                .is_none_or(|it| it.report.writer.as_ref() == Some(&self.own_id))
+        let has_others = |safety: Safety| {
+            let mut stores = safety.databases.into_values().chain(safety.redis);
+            stores.all(|it| it.report.writer.as_ref() == Some(&self.own_id))
         };
         self.agent.writer().is_ok_and(|it| it.is_writer)
-            && self.agent.get("/v1/safety").is_ok_and(has_redis)
+            && self.agent.get("/v1/safety").is_ok_and(has_others)
     }
 
     /// Stops this node's agent in order, and has another node remove it.

@@ -68,6 +68,9 @@ pub struct ApplicationConfig {
     /// The shared files whose delivery restarts the app.
     #[doc(hidden)]
     pub restarting_files: Vec<String>,
+    /// `[databases.NAME]`.
+    #[doc(hidden)]
+    pub databases: BTreeMap<String, crate::DatabaseConfig>,
     /// `[redis]`.
     pub redis: Option<crate::RedisConfig>,
     /// The jobs, by name.

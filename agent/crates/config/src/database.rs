@@ -12,6 +12,9 @@ use super::hook::{CommandLine, strings, texts};
 use super::redact::redact;
 use super::value::{Choice, FlagShape, Setting, ValueError};
 
+/// How many `[databases.NAME]` a node may have. A backup has that many kinds of frames for their dumps.
+pub const FURTHER_DATABASES_MAX: usize = 8;
+
 /// The app's database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatabaseConfig {

@@ -86,6 +86,8 @@ pub use config::{
 #[doc(hidden)]
 pub use config::{REHEARSAL_LABEL, REPLACED_LABEL, STANDBY_SITE_LABEL};
 pub use conflict::Conflict;
+#[doc(hidden)]
+pub use database::FURTHER_DATABASES_MAX;
 pub use database::{DatabaseConfig, DatabaseUrl, PrimaryConfig, Topology, Writes};
 #[doc(hidden)]
 pub use deploy::{DeployConfig, SHARED_ENVIRONMENT, VERSION_FILE_NAME};

@@ -5,6 +5,7 @@ mod backup;
 mod backup_setup;
 mod compose;
 mod database;
+mod databases;
 mod deploy;
 mod https;
 mod observe;
@@ -82,6 +83,7 @@ impl Config {
         let mut reader = Reader::new(layer.clone());
         let mut config = reader.config();
         reader.application.compose = reader.compose(&mut config);
+        reader.application.databases = reader.databases(&config.database);
         reader.application.deploy = reader.deploy();
         reader.application.public = reader.public();
         if reader.is_witness {

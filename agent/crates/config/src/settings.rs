@@ -14,8 +14,8 @@ use std::time::Duration;
 use basic_sql_types::DatabaseUrl;
 
 use crate::{
-    ApplicationConfig, Config, HttpsConfig, JobSettings, Loaded, OffsiteConfig, PrimaryConfig,
-    RedisConfig, RunOn, ServiceSettings, Topology,
+    ApplicationConfig, Config, DatabaseConfig, HttpsConfig, JobSettings, Loaded, OffsiteConfig,
+    PrimaryConfig, RedisConfig, RunOn, ServiceSettings, Topology,
 };
 
 /// Every setting of one agent. It dereferences to [`Config`] for the sections that are complete there.
@@ -24,6 +24,8 @@ use crate::{
 pub struct Settings {
     /// The app's database.
     pub database: DatabaseSettings,
+    /// The further servers, by name. See [`Settings::further_databases`].
+    pub databases: BTreeMap<String, DatabaseConfig>,
     /// Whether `[database] migrations` is `pause`.
     pub pauses_on_migrations: bool,
     /// The Redis that the agent runs.
@@ -119,6 +121,7 @@ impl Settings {
         let application = application.clone();
         Self {
             database: DatabaseSettings::of(config),
+            databases: application.databases,
             pauses_on_migrations: application.pauses_on_migrations,
             redis: application.redis,
             https: application.https,
@@ -154,6 +157,39 @@ impl Settings {
     /// For a released function or type that takes a [`Config`].
     pub fn config(&self) -> &Config {
         &self.config
+    }
+
+    /// For each of `[databases.NAME]`, its name, and settings in which it is `[database]`. So whatever handles the first
+    /// server also handles these. They have no other store, and a data directory of their own for the agent's state.
+    pub fn further_databases(&self) -> impl Iterator<Item = (&str, Self)> {
+        self.databases.iter().map(|(name, database)| {
+            let mut own = self.clone();
+            own.config.database = database.clone();
+            own.config.node.data_dir = Self::state_of_database(&self.node.data_dir, name);
+            own.database = DatabaseSettings::of(&own.config);
+            own.databases.clear();
+            own.directories.paths.clear();
+            own.redis = None;
+            own.compose = None;
+            (name.as_str(), own)
+        })
+    }
+
+    /// One of [`Settings::further_databases`].
+    pub fn further_database(&self, name: &str) -> Option<Self> {
+        let found = self.further_databases().find(|(own, _)| *own == name);
+        found.map(|(_, settings)| settings)
+    }
+
+    /// Where an agent with this data directory keeps its state for the named further server.
+    pub fn state_of_database(data_dir: &Path, name: &str) -> PathBuf {
+        data_dir.join("databases").join(name)
+    }
+
+    /// Every database server that the agent runs, that of `[database]` first.
+    pub fn database_servers(&self) -> impl Iterator<Item = &PrimaryConfig> {
+        let further = self.databases.values().filter_map(DatabaseConfig::primary);
+        self.database.server().into_iter().chain(further)
     }
 
     /// Whether the app, a service or a job runs only on the writer, which must then be chosen by majority.

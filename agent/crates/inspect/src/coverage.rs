@@ -403,10 +403,8 @@ impl Inspector {
             scope.users.insert(app.user());
         }
         scope.has_root = scope.users.remove(&0);
-        let database = self.settings.database.server().map(|it| &it.data_dir);
-        let servers = database
-            .into_iter()
-            .chain(self.settings.redis.as_ref().map(|it| &it.data_dir));
+        let database = self.settings.database_servers().map(|it| &it.data_dir);
+        let servers = database.chain(self.settings.redis.as_ref().map(|it| &it.data_dir));
         scope.server_users = servers.filter_map(|it| Some(it.stat()?.user)).collect();
         self.inventory.lock().covered.describe(&mut scope);
         scope

@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use basic_agent_api_types::safety::Safety;
 use basic_agent_api_types::status::Status;
 use basic_agent_config::{Auth, Config, HttpUrl, STATUS_TOKEN_FILE_NAME};
 use basic_balancer::{HttpVersion, Target};
@@ -96,22 +97,45 @@ pub async fn status_at(listen: SocketAddr) -> Option<Status> {
 
 /// The status of the agent that has these settings, also if its API needs a token.
 pub async fn status_of(config: &Config) -> Option<Status> {
+    status_with(config.api.listen, credentials(config)).await
+}
+
+/// Like [`status_at`], for the report on the data's safety.
+#[doc(hidden)]
+pub async fn safety_at(listen: SocketAddr) -> Option<Safety> {
+    safety_with(listen, HeaderMap::new()).await
+}
+
+/// Like [`status_of`], for the report on the data's safety.
+#[doc(hidden)]
+pub async fn safety_of(config: &Config) -> Option<Safety> {
+    safety_with(config.api.listen, credentials(config)).await
+}
+
+fn credentials(config: &Config) -> HeaderMap {
     let token = std::fs::read_to_string(config.node.data_dir.join(STATUS_TOKEN_FILE_NAME)).ok();
     let token = token.filter(|_| config.access.auth == Auth::Always);
     let value = token.and_then(|token| format!("Bearer {token}").parse().ok());
     let headers = value.map(|value| (AUTHORIZATION, value));
-    status_with(config.api.listen, HeaderMap::from_iter(headers)).await
+    HeaderMap::from_iter(headers)
 }
 
 async fn status_with(listen: SocketAddr, headers: HeaderMap) -> Option<Status> {
+    understood(&ask_agent(listen, "/v1/status", headers).await?)
+}
+
+async fn safety_with(listen: SocketAddr, headers: HeaderMap) -> Option<Safety> {
+    let response = ask_agent(listen, "/v1/safety", headers).await?;
+    serde_json::from_slice(&response.body).ok()
+}
+
+async fn ask_agent(listen: SocketAddr, path: &str, headers: HeaderMap) -> Option<HttpResponse> {
     let url = HttpUrl::of_listener(listen);
     let address = Target::Tcp(url.host_port().socket_address()?);
     let host = url.host_port().to_string();
-    understood(
-        &get_with(&address, &host, "/v1/status", headers, API_TIMEOUT)
-            .await
-            .ok()?,
-    )
+    get_with(&address, &host, path, headers, API_TIMEOUT)
+        .await
+        .ok()
 }
 
 /// Parses the response as an agent's status, if it is one.

@@ -53,6 +53,9 @@ pub(super) fn connection(settings: &Settings, connection: &Connection) -> Option
             "point every node's app to one {service} server. [app] run_on = \"writer\" also keeps its data in one place, but a failover loses it"
         )),
         (true, _) if is_configured(settings, connection) => return None,
+        (true, true) if settings.database.server().is_some() && settings.compose.is_none() => finding.next(
+            "run `basic-agent uninstall` on the writer, and then `basic-agent setup`, which replicates it as a [databases.NAME]. Or point every node's app to one such server",
+        ),
         (true, true) => finding.next("set [database] url to it, with topology = \"primary\""),
         (true, false) => finding.next("if all nodes use it, set [database] url to it, with topology = \"shared\""),
     };
@@ -72,15 +75,29 @@ pub(super) fn is_relayed(settings: &Settings, connection: &Connection) -> bool {
 }
 
 pub(super) fn is_configured(settings: &Settings, connection: &Connection) -> bool {
-    let Some(own) = settings.database.url().and_then(|url| url.endpoint()) else {
-        return false;
-    };
+    let further = settings
+        .databases
+        .values()
+        .filter_map(|own| Some(own.url.as_ref()?.parsed()));
+    let mut urls = settings.database.url().cloned().into_iter().chain(further);
+    urls.any(|url| {
+        url.endpoint()
+            .is_some_and(|own| leads_to(own.is_postgres, own.host, own.port, connection))
+    })
+}
+
+fn leads_to(is_postgres: bool, host: &str, own_port: u16, connection: &Connection) -> bool {
     // One server has both a socket file and a port, so only two ports can be compared.
     let has_same_port = match &connection.address {
-        Address::Ip(address) if !own.host.starts_with('/') => address.port() == own.port,
+        Address::Ip(address) if !host.starts_with('/') => address.port() == own_port,
+        // PostgreSQL's socket is named for its port.
+        Address::Unix(path) => {
+            let port = super::names::file_name(path).strip_prefix(".s.PGSQL.");
+            port.is_none_or(|port| port.parse() == Ok(own_port))
+        }
         _ => true,
     };
-    own.is_postgres == (connection.service == Service::Postgres) && has_same_port
+    is_postgres == (connection.service == Service::Postgres) && has_same_port
 }
 
 /// Whether `[app] dismiss` names a finding's subject, or a directory above it.

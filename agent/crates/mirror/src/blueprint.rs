@@ -103,8 +103,7 @@ impl Blueprint {
             .chain(settings.database.sqlite_file().and_then(Path::parent))
             .chain(
                 settings
-                    .database
-                    .server()
+                    .database_servers()
                     .map(|server| server.data_dir.as_path()),
             )
             .chain(settings.redis.iter().map(|redis| redis.data_dir.as_path()));

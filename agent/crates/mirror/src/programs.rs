@@ -246,8 +246,7 @@ pub(crate) fn managed_paths(settings: &Settings) -> BTreeSet<PathBuf> {
     paths.insert(settings.node.data_dir.clone());
     paths.extend(
         settings
-            .database
-            .server()
+            .database_servers()
             .map(|server| server.data_dir.clone()),
     );
     paths.extend(settings.redis.iter().map(|redis| redis.data_dir.clone()));

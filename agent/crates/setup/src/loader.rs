@@ -16,15 +16,17 @@ use basic_primary::redis;
 use rustix::process::{Pid, Signal, kill_process};
 use toml_edit::{DocumentMut, InlineTable, table, value};
 
+use crate::apply::verify::further_activity;
 use crate::error::{Error, Result, about};
 use crate::node::own_program;
 use crate::{Operator, block_on, fetch};
 
-const KEPT_TABLES: [&str; 7] = [
+const KEPT_TABLES: [&str; 8] = [
     "node",
     "peer",
     "app",
     "database",
+    "databases",
     "redis",
     "compose",
     "collections",
@@ -68,7 +70,13 @@ impl Loader {
         loop {
             let status = block_on(fetch::status_at(api))?;
             let is_open = |status: &basic_agent_api_types::status::Status| status.ready;
-            if status.as_ref().is_some_and(is_open) {
+            let has_further = !node.application().databases.is_empty();
+            let safety = has_further
+                .then(|| block_on(fetch::safety_at(api)))
+                .transpose()?;
+            let waits =
+                safety.and_then(|safety| further_activity(safety.as_ref(), status.as_ref()));
+            if status.as_ref().is_some_and(is_open) && waits.is_none() {
                 return Ok(this);
             } else if began.elapsed() > START_TIMEOUT || !matches!(this.child.try_wait(), Ok(None))
             {

@@ -53,8 +53,12 @@ pub(crate) struct Survey {
     pub(crate) members: BTreeMap<String, SocketAddr>,
     /// See [`database_version`].
     pub(crate) version: Option<String>,
+    /// By the server's table in the settings.
+    pub(crate) servers: BTreeMap<String, crate::apply::servers::Requirements>,
     /// The sizes in bytes, as far as they could be measured.
     pub(crate) database_bytes: Option<u64>,
+    /// Of the further servers, by name.
+    pub(crate) further_bytes: BTreeMap<String, u64>,
     pub(crate) directory_bytes: BTreeMap<String, u64>,
     pub(crate) directory_access: BTreeMap<String, NamedAccess>,
 }
@@ -85,10 +89,12 @@ pub fn serve(rpc: &Rpc, cluster: &Cluster, settings: watch::Receiver<Loaded>) {
         let settings = settings.borrow().settings();
         async move {
             let version = database_version(&settings).await.ok().flatten();
+            let servers = crate::apply::servers::requirements(&settings).await;
             let sizes = spawn_blocking(move || measure(&settings)).await;
             Ok(Survey {
                 members,
                 version,
+                servers,
                 ..sizes.unwrap_or_default()
             })
         }
@@ -273,6 +279,9 @@ fn measure(settings: &Settings) -> Survey {
             .filter_map(|(name, path)| Some((name.to_string(), access(path)?)))
             .collect(),
         database_bytes: server.or(settings.database.sqlite_file()).and_then(size_of),
+        further_bytes: (settings.databases.iter())
+            .filter_map(|(name, own)| Some((name.clone(), size_of(&own.primary()?.data_dir)?)))
+            .collect(),
         directory_bytes: directories
             .filter_map(|(name, path)| Some((name.to_string(), size_of(path)?)))
             .collect(),

@@ -1,6 +1,7 @@
 //! `init --recover`: fills the new node before its first start, or makes it a standby site.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use basic_agent_backup::continuous::Location;
@@ -133,6 +134,7 @@ pub(crate) fn steps(recovery: &Recovery, node: &NewNode) -> Result<Vec<Step>> {
     let database = &settings.database;
     let mut steps = Vec::new();
     let mut previous = None;
+    let mut further = BTreeMap::new();
     if is_standby_site_again(recovery, &settings.node.data_dir) {
         require_new_directories_empty(node)?;
     } else {
@@ -155,6 +157,13 @@ pub(crate) fn steps(recovery: &Recovery, node: &NewNode) -> Result<Vec<Step>> {
             previous.clone_from(&step.saved);
             steps.push(Step::SetAside(step));
         }
+        for (name, own) in &settings.databases {
+            if let Some(server) = own.primary() {
+                let step = set_aside(&server.data_dir, &time)?;
+                further.extend(step.saved.clone().map(|saved| (name.clone(), saved)));
+                steps.push(Step::SetAside(step));
+            }
+        }
         if let Some(redis) = &settings.redis {
             steps.push(Step::SetAside(set_aside(&redis.data_dir, &time)?));
         }
@@ -164,6 +173,7 @@ pub(crate) fn steps(recovery: &Recovery, node: &NewNode) -> Result<Vec<Step>> {
     steps.push(Step::Task(Task::Restore {
         lines: describe(recovery, node),
         previous,
+        further,
         release: (uses_own_server && recovery.purpose != Purpose::StandbySite)
             .then(|| node.file.clone()),
     }));
@@ -222,11 +232,13 @@ fn describe(recovery: &Recovery, node: &NewNode) -> Vec<String> {
     lines
 }
 
-/// Fills the node. `previous` is where the host's own database server is now. Nothing is undone while `hold` is open.
+/// Fills the node. `previous` is where the host's own database server is now, and `further` where its others are.
+/// Nothing is undone while `hold` is open.
 pub(crate) fn run(
     recovery: &Recovery,
     node: &NewNode,
     previous: Option<&Path>,
+    further: &BTreeMap<String, PathBuf>,
     hold: Stdio,
     output: &mut dyn Operator,
 ) -> Result<()> {
@@ -238,7 +250,12 @@ pub(crate) fn run(
     let database = &node.settings.database;
     let server = database.server().map(|it| &it.data_dir);
     let redis = &node.settings.redis;
-    if let Some(previous) = previous {
+    let set_aside = further.iter().filter_map(|(name, previous)| {
+        let server = node.settings.databases.get(name)?.primary()?;
+        Some((&server.data_dir, previous.as_path()))
+    });
+    let set_aside = Vec::from_iter(server.zip(previous).into_iter().chain(set_aside));
+    for (_, previous) in &set_aside {
         output.remark(&format!(
             "this host's own database is now in {}",
             previous.display()
@@ -280,10 +297,12 @@ pub(crate) fn run(
             paths::write(&file, "", 0o600).map_err(about(&file))?;
         }
     }
-    if let Some((server, previous)) = server.zip(previous)
-        && !is_replayed
-        && previous.join("PG_VERSION").exists()
-        && !previous.join(POSTGRES_SETTINGS[0]).exists()
+    let uses_distributions = |previous: &Path| {
+        previous.join("PG_VERSION").exists() && !previous.join(POSTGRES_SETTINGS[0]).exists()
+    };
+    for (server, _) in set_aside
+        .iter()
+        .filter(|(_, previous)| !is_replayed && uses_distributions(previous))
     {
         for path in POSTGRES_SETTINGS.map(|name| server.join(name)) {
             paths::remove_file(&path).map_err(about(&path))?;

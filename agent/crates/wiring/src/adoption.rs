@@ -33,13 +33,24 @@ pub fn task(
     database: Database,
     primary: Option<Primary>,
 ) -> impl Future<Output = ()> + Send + use<> {
+    task_below(&config.node.data_dir, config, database, primary)
+}
+
+/// Like [`task`], for a further server, whose `config` has a directory below the agent's `data_dir`.
+pub(crate) fn task_below(
+    data_dir: &Path,
+    config: &Config,
+    database: Database,
+    primary: Option<Primary>,
+) -> impl Future<Output = ()> + Send + use<> {
     let mark = config.node.data_dir.join(FILE_NAME);
+    let replaced = data_dir.join(REPLACED_FILE_NAME);
     let is_enabled = DatabaseSettings::of(config).auto_adopt();
     async move {
         if matches!(mark.try_exists(), Ok(false)) {
             tokio::select! {
                 () = note_service(&database, &mark) => {}
-                () = adopt_when_blocked(&database, primary.as_ref(), &mark), if is_enabled => {
+                () = adopt_when_blocked(&database, primary.as_ref(), &mark, &replaced), if is_enabled => {
                     note_service(&database, &mark).await;
                 }
             }
@@ -71,13 +82,18 @@ fn set(mark: &Path) {
     }
 }
 
-async fn adopt_when_blocked(database: &Database, primary: Option<&Primary>, mark: &Path) {
+async fn adopt_when_blocked(
+    database: &Database,
+    primary: Option<&Primary>,
+    mark: &Path,
+    replaced: &Path,
+) {
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
         while database.report().state != Some(State::Blocked) {
             sleep(POLL_INTERVAL).await;
         }
-        match adopt_if_new(database, primary, mark).await {
+        match adopt_if_new(database, primary, mark, replaced.exists()).await {
             Ok(()) => return,
             Err(error) => {
                 warn!(%error, backoff = ?backoff.delay(), "cannot adopt the cluster's data yet");
@@ -91,12 +107,12 @@ async fn adopt_if_new(
     database: &Database,
     primary: Option<&Primary>,
     mark: &Path,
+    is_replaced: bool,
 ) -> Result<(), Error> {
     let has_joined = match primary {
         Some(primary) => primary.has_joined(),
         None => database.plan().await?.installed,
     };
-    let is_replaced = mark.with_file_name(REPLACED_FILE_NAME).exists();
     if has_joined && !is_replaced || mark.exists() {
         warn!("[database] auto_adopt does not replace a database that has been part of a cluster");
         set(mark);

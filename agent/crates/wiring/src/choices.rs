@@ -185,7 +185,7 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
     let content = |path: &Option<PathBuf>| path.as_deref().map(text::read).transpose();
     let installation = Installation::read(&settings.node.data_dir)?;
     let files = installation.configuration.iter();
-    let server = settings.database.server().map(|it| &it.data_dir);
+    let server = settings.database_servers().map(|it| &it.data_dir);
     let redis = settings.redis.as_ref().map(|it| &it.data_dir);
     let data = settings
         .directories

@@ -124,6 +124,22 @@ pub fn open_with(
     (handle, task)
 }
 
+/// Like [`open`], for a further server. `primary` does all that involves other nodes.
+pub(crate) fn without_peers(
+    config: &Config,
+    node: &str,
+    primary: Primary,
+) -> Option<(Database, impl Future<Output = ()> + Send + use<>)> {
+    let connect: basic_sql::Connect =
+        Box::new(|_, _| Box::pin(async { Err(std::io::ErrorKind::Unsupported.into()) }));
+    let primary = Arc::new(primary) as Arc<dyn basic_sql::Primary>;
+    Some(Database::with_primary(
+        settings(config, node)?,
+        connect,
+        Some(primary),
+    ))
+}
+
 /// Sends the proxy's writes through the database, unless all nodes share it.
 pub async fn gate(proxy: Proxy, database: Option<&Database>, config: &Config) -> Proxy {
     match write_gate(database, config).await {

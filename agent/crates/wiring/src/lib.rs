@@ -10,6 +10,7 @@
 //! - `stores`: follows the members and accepts their connections, for the next four.
 //! - `database`: members, streams and the proxy's write gate for database replication.
 //! - [`primary`]: the same for topology `primary`.
+//! - `databases`: one more instance of that for each further server.
 //! - [`locality`]: makes the proxy prefer that topology's writer when the hosts are apart.
 //! - [`directories`]: members, streams and the commands for replicated directories.
 //! - [`redis`]: members, streams and the writer record for Redis.
@@ -40,6 +41,8 @@ pub mod attendance;
 pub mod budget;
 pub mod choices;
 pub mod database;
+#[doc(hidden)]
+pub mod databases;
 pub mod directories;
 pub mod error;
 #[doc(hidden)]

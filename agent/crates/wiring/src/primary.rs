@@ -126,17 +126,47 @@ impl OpenedPrimary {
         voter: Voter,
         launcher: Launcher,
     ) -> Option<Self> {
+        let methods = [METHOD, CLIENTS_METHOD];
+        Self::with_methods(methods, settings, conditions, rpc, voter, launcher)
+    }
+
+    /// The server of `[databases.NAME]`. `settings` are those in which it is `[database]`.
+    pub(crate) fn further(
+        name: &str,
+        settings: &Settings,
+        conditions: &Conditions,
+        rpc: &Rpc,
+        voter: Voter,
+        launcher: Launcher,
+    ) -> Option<Self> {
+        // A method's name lasts as long as the agent.
+        let methods =
+            [METHOD, CLIENTS_METHOD].map(|method| &*format!("databases.{name}.{method}").leak());
+        Some(Self {
+            duty: Duty::FurtherDatabase,
+            ..Self::with_methods(methods, settings, conditions, rpc, voter, launcher)?
+        })
+    }
+
+    fn with_methods(
+        [method, clients_method]: [&'static str; 2],
+        settings: &Settings,
+        conditions: &Conditions,
+        rpc: &Rpc,
+        voter: Voter,
+        launcher: Launcher,
+    ) -> Option<Self> {
         let cluster = conditions.cluster();
         let own = settings_for(settings, cluster.identity().id.as_str())?;
-        let primary = Primary::new(own, voter, stores::connect(rpc.clone(), METHOD), launcher);
-        primary.set_client_connector(stores::connect_clients(rpc.clone(), CLIENTS_METHOD, METHOD));
+        let primary = Primary::new(own, voter, stores::connect(rpc.clone(), method), launcher);
+        primary.set_client_connector(stores::connect_clients(rpc.clone(), clients_method, method));
         let seed = isolation::unmet_seed(settings, cluster);
         primary.set_isolation(seed.as_ref().map(isolation::seed_is_silent));
         Some(Self {
             primary,
             conditions: conditions.clone(),
-            incoming: rpc.accept(METHOD),
-            incoming_clients: rpc.accept(CLIENTS_METHOD),
+            incoming: rpc.accept(method),
+            incoming_clients: rpc.accept(clients_method),
             seed,
             duty: crate::writer::duty(settings),
         })
@@ -199,7 +229,7 @@ impl OpenedPrimary {
             // The members must be known before the node decides whether it is alone.
             biased;
             () = stores::follow_conditions(&conditions, &records, apply) => {}
-            () = observing => {}
+            () = observing, if duty != Duty::FurtherDatabase => {}
             () = releasing => {}
             () = serving => {}
             () = serving_clients => {}
@@ -269,6 +299,8 @@ fn inform(
         condition.kind == ConditionKind::AppFailing && condition.symptom == Some(Symptom::Silent)
     };
     let verdict = candidacy(&own, duty);
+    // The app's files follow the first server's writer.
+    let has_files = duty != Duty::FurtherDatabase;
     let host = HostReport {
         is_second_choice: verdict.rank == Rank::SecondChoice,
         is_out_of_rotation: candidacy(&own, Duty::Rows).rank < Rank::Fit,
@@ -277,8 +309,8 @@ fn inform(
         has_hung_app: duty == Duty::Site
             && has(&own, ConditionKind::PagesFail)
             && own.iter().any(is_hang),
-        lacks_storage: has(&own, ConditionKind::FilesNotStored),
-        is_unwritable: has(&own, ConditionKind::FilesUnwritable),
+        lacks_storage: has_files && has(&own, ConditionKind::FilesNotStored),
+        is_unwritable: has_files && has(&own, ConditionKind::FilesUnwritable),
         lagging: directories
             .into_iter()
             .flat_map(Directories::lagging)

@@ -78,6 +78,7 @@ impl RedisNode {
         let mut ballot = Ballot {
             path: settings.node.data_dir.join(FILE_NAME),
             method: VOTES_METHOD,
+            subject: None,
             incoming: rpc.accept(VOTES_METHOD),
             is_witness: settings.redis.is_none(),
             disks: vec![settings.node.data_dir.clone()],

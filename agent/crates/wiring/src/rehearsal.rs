@@ -5,7 +5,7 @@ use toml_edit::{DocumentMut, Item};
 use crate::choices::named_files;
 
 /// Every other table stores, sends or runs something: backups, sinks, alerts, hooks, traces and jobs.
-const KEPT_TABLES: [&str; 18] = [
+const KEPT_TABLES: [&str; 19] = [
     "public",
     "node",
     "peer",
@@ -13,6 +13,7 @@ const KEPT_TABLES: [&str; 18] = [
     "app",
     "services",
     "database",
+    "databases",
     "redis",
     "api",
     "proxy",

@@ -22,7 +22,7 @@ use crate::database::known_members;
 use crate::health::millis;
 use crate::stores;
 
-const FILE_NAME: &str = "writer.json";
+pub(crate) const FILE_NAME: &str = "writer.json";
 const METHOD: &str = "writer.messages";
 /// The low bits of a node's id are random, and the others are the time of its first start.
 const ID_RANDOM_BITS: u32 = 20;
@@ -76,6 +76,7 @@ pub fn open_voter(
     let ballot = Ballot {
         path: settings.node.data_dir.join(FILE_NAME),
         method: METHOD,
+        subject: None,
         incoming: rpc.accept(METHOD),
         is_witness,
         disks: disks(settings),
@@ -88,6 +89,8 @@ pub fn open_voter(
 pub(crate) struct Ballot {
     pub(crate) path: PathBuf,
     pub(crate) method: &'static str,
+    /// What each connection begins with, if several records share the method.
+    pub(crate) subject: Option<String>,
     /// The connections with that method.
     pub(crate) incoming: mpsc::Receiver<Incoming>,
     pub(crate) is_witness: bool,
@@ -105,6 +108,7 @@ impl Ballot {
         let Self {
             path,
             method,
+            subject,
             incoming,
             is_witness,
             disks,
@@ -135,9 +139,14 @@ impl Ballot {
         let (known, caller) = (cluster.clone(), rpc.clone());
         let connect: Connect = Arc::new(move |node| {
             let (member, rpc) = (known_members(&known).remove(&node), caller.clone());
+            let subject = subject.clone();
             Box::pin(async move {
                 let address = member.ok_or(io::ErrorKind::NotFound)?.address;
-                Ok(Box::new(rpc.open(&node, address, method).await?) as Box<dyn Stream>)
+                let mut stream = rpc.open(&node, address, method).await?;
+                if let Some(subject) = subject {
+                    basic_writer::frame::write(&mut stream, &subject).await?;
+                }
+                Ok(Box::new(stream) as Box<dyn Stream>)
             })
         });
         let (voter, running) = Voter::new(
@@ -176,7 +185,7 @@ async fn on_own_thread(voting: impl Future<Output = ()> + Send + 'static) {
 }
 
 /// The directories on whose disks a write depends.
-fn disks(settings: &Settings) -> Vec<PathBuf> {
+pub(crate) fn disks(settings: &Settings) -> Vec<PathBuf> {
     let mut directories = vec![settings.node.data_dir.clone()];
     if let Some(server) = settings.database.server() {
         directories.extend([server.data_dir.clone(), server.data_dir.join("pg_wal")]);

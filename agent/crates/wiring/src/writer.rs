@@ -18,6 +18,7 @@ use basic_sql::{Code, Consent, Database, Error, Override, Primary as _, Topology
 use tokio::sync::watch;
 
 use self::candidates::choose_successor;
+use crate::databases::Databases;
 use crate::redis::RedisNode;
 
 mod candidates;
@@ -36,6 +37,7 @@ pub struct Writer {
     bare: Option<Primary>,
     app_on_writer: bool,
     redis: RedisNode,
+    databases: Databases,
     conditions: Option<Conditions>,
     duty: Duty,
 }
@@ -55,6 +57,7 @@ impl Writer {
             bare,
             app_on_writer,
             redis: RedisNode::default(),
+            databases: Databases::default(),
             conditions: None,
             duty: Duty::Database,
         }
@@ -63,6 +66,18 @@ impl Writer {
     /// Adds the Redis that follows this writer.
     pub fn with_redis(self, redis: RedisNode) -> Self {
         Self { redis, ..self }
+    }
+
+    /// Adds the further database servers, which follow this writer.
+    #[doc(hidden)]
+    pub fn with_databases(self, databases: Databases) -> Self {
+        Self { databases, ..self }
+    }
+
+    /// The further database servers.
+    #[doc(hidden)]
+    pub fn databases(&self) -> &Databases {
+        &self.databases
     }
 
     /// Adds the nodes' conditions, from which the reason for a refusal follows.
@@ -136,22 +151,25 @@ impl Writer {
             .await
     }
 
-    /// Hands the role to `node` by a vote, which loses no acknowledged write.
+    /// Hands the role to `node` by a vote, which loses no acknowledged write, and then those of the further servers.
     #[doc(hidden)]
     pub async fn hand_over(&self, node: &str) -> Result<(), Error> {
-        self.change(node, Consent::Vote).await
+        self.change(node, Consent::Vote).await?;
+        self.databases.hand_over(node).await
     }
 
     /// Checks that `wanted` would keep the role. Without it, chooses the best such node.
     #[doc(hidden)]
     pub fn successor(&self, wanted: Option<&str>) -> Result<String, Error> {
-        let able = match (&self.bare, self.replicated()) {
+        let mut able = match (&self.bare, self.replicated()) {
             (Some(bare), _) => bare.successors(),
             (None, Some(database)) => database.successors(),
             (None, None) => return Err(no_writer()),
         };
+        able.sort_by_key(|node| self.databases.check_successor(node).is_err());
         let status = self.status().status;
-        choose_successor(wanted, &able, &status, &self.candidates(&status))
+        let node = choose_successor(wanted, &able, &status, &self.candidates(&status))?;
+        self.databases.check_successor(&node).map(|()| node)
     }
 
     async fn change(&self, node: &str, consent: Consent) -> Result<(), Error> {
@@ -231,11 +249,13 @@ impl Monitored for Writer {
         problems
             .map(finding)
             .chain(self.redis.exact_findings())
+            .chain(self.databases.exact_findings())
             .collect()
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
         self.redis.metrics(encoder)?;
+        self.databases.metrics(encoder)?;
         encoder.flag(
             "is_writer",
             "Whether this node is the writer, and accepts writes.",

@@ -27,10 +27,13 @@ export interface Report extends Redundancy {
     error: string | null;
   } | null;
   drill_is_overdue: boolean;
-  redis?: RedisStatus | null;
+  redis?: StoreStatus | null;
+  /** The further database servers, by name. */
+  databases?: Record<string, StoreStatus>;
 }
 
-interface RedisStatus {
+/** A store that has a writer of its own. */
+interface StoreStatus {
   writer: string | null;
   failover: { standbys: string[] };
 }
@@ -91,16 +94,19 @@ export function Safety({ cluster, safety: { data: report, error } }: ClusterProp
             <dd>{report.writer_changed ? <Time at={report.writer_changed} /> : t("None recorded")}</dd>
           </div>
         )}
-        {report.redis && <Redis {...report.redis} />}
+        {Object.entries(report.databases ?? {}).map(([name, status]) => (
+          <Store key={name} title={t("Writer of the database {0}", visible(name))} {...status} />
+        ))}
+        {report.redis && <Store title={t("Redis writer")} {...report.redis} />}
       </dl>
     </Card>
   );
 }
 
-function Redis({ writer, failover: { standbys } }: RedisStatus) {
+function Store({ title, writer, failover: { standbys } }: StoreStatus & { title: string }) {
   return (
     <div>
-      <dt>{t("Redis writer")}</dt>
+      <dt>{title}</dt>
       <dd>
         <Figure bad={!writer} warn={!standbys.length}>
           {writer ? visible(writer) : t("None")}

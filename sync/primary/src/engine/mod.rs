@@ -233,6 +233,10 @@ pub(crate) trait Engine: Send + Sync {
     fn confined_command(&self) -> Option<Vec<String>> {
         None
     }
+    /// Those of these [`Session::extensions`] that this host lacks.
+    async fn missing_extensions(&self, _names: &BTreeSet<String>) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
     /// The interactive client, connected to the relay.
     fn shell(&self) -> Result<Tool>;
     /// The packet that tells a new client why it is refused.
@@ -333,6 +337,10 @@ pub(crate) trait Session: Send + Sync {
     /// The names of the databases that may hold a user's data, also the engine's own.
     async fn used_databases(&self) -> Result<BTreeSet<String>> {
         self.databases().await
+    }
+    /// The extensions that any database uses, and that a host must have installed.
+    async fn extensions(&self) -> Result<BTreeSet<String>> {
+        Ok(BTreeSet::new())
     }
     /// Creates the URL's database if it is missing.
     async fn create_database(&self) -> Result<()>;

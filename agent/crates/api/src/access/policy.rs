@@ -55,6 +55,8 @@ const CLUSTER_READS: &[&str] = &[
     "certificates",
     "database",
     "database/writer",
+    "databases",
+    "databases/*",
     "deployments",
     "directories",
     "discovery/prometheus",

@@ -132,12 +132,13 @@ impl Rollouts {
         }
     }
 
-    /// The writer's term, unless the database or Redis lacks a working writer. The writer itself is asked, because an app
+    /// The writer's term, unless a database or Redis lacks a working writer. The writer itself is asked, because an app
     /// fails some seconds before the election notices that a host has died.
     pub(super) async fn working_term(&self) -> Option<u64> {
-        if let Some(redis) = self.parts.writer.redis().status() {
-            let writer = redis.report.writer.clone()?;
-            WriterStatus::new(&writer, redis).is_writer.then_some(())?;
+        let further = self.parts.writer.databases().statuses().into_values();
+        for store in further.chain(self.parts.writer.redis().status()) {
+            let writer = store.report.writer.clone()?;
+            WriterStatus::new(&writer, store).is_writer.then_some(())?;
         }
         let status = self.parts.writer.status().status;
         if status.failover.fenced {

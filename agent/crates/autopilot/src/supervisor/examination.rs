@@ -131,7 +131,26 @@ impl Supervisor {
         else {
             return Some(false);
         };
-        match timeout(DATABASE_TIMEOUT, primary.has_lock_wait()).await {
+        let further = self
+            .context
+            .databases
+            .get()
+            .into_iter()
+            .flat_map(|all| all.iter());
+        let further =
+            further.map(|(_, server)| timeout(DATABASE_TIMEOUT, server.primary.has_lock_wait()));
+        let (first, further) = tokio::join!(
+            timeout(DATABASE_TIMEOUT, primary.has_lock_wait()),
+            futures_util::future::join_all(further)
+        );
+        // A further server that is down has no locks to wait for.
+        if further
+            .iter()
+            .any(|outcome| matches!(outcome, Ok(Ok(true))))
+        {
+            return Some(true);
+        }
+        match first {
             Ok(Ok(has_lock_wait)) => Some(has_lock_wait),
             failure => {
                 debug!(?failure, "cannot ask the database about its locks");

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{Continuous, FAILURE_DELAY, other};
@@ -38,8 +39,23 @@ impl Occasion {
 }
 
 impl Continuous {
+    /// Like [`Self::flush`], with the logs of the further databases.
+    pub(crate) async fn flush_all(&self, occasion: Occasion) -> Result<()> {
+        let further = self.further.iter().map(|log| {
+            // A standby of `[database]` stops without a handover, but hands a further server's role over.
+            let goes_on = !self.primary.is_open_writer() && log.primary.can_hand_over();
+            log.flush(if goes_on {
+                Occasion::Handover
+            } else {
+                occasion
+            })
+        });
+        let (own, further) = tokio::join!(self.flush(occasion), join_all(further));
+        further.into_iter().fold(own, Result::and)
+    }
+
     /// Returns once the storage has the log, the files and Redis as of this call. Only the writer has any to store.
-    pub(crate) async fn flush(&self, occasion: Occasion) -> Result<()> {
+    async fn flush(&self, occasion: Occasion) -> Result<()> {
         if !self.primary.is_open_writer() {
             return Ok(());
         }

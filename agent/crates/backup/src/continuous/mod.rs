@@ -5,6 +5,7 @@
 //! log/CHAIN/PIECE   a compressed part of the chain's stream. Its name links it to its predecessor
 //! failed/CHAIN      the chain has failed a drill or lacks chunks, so it is not listed as restorable
 //! uses/, redis/     see crate::storage::chunks, and `redis`
+//! databases/NAME/   the same folders for each further database server, whose writer ships its log alone
 //! ```
 //!
 //! Order never depends on a clock: the names of chains grow, and so do the numbers of a chain's pieces.
@@ -14,6 +15,7 @@
 //!
 //! - `pieces`: the names of pieces, and the spans of time that they cover. No IO.
 //! - `chains`: the chains in the storage.
+//! - `claims`: what the writers have published about them.
 //! - `capture`, `shipper`: produce one chain's pieces, and upload them.
 //! - `files`, `uploader`: store the changed files beside the log, in chunks.
 //! - `redis`: stores snapshots of Redis.
@@ -23,6 +25,7 @@
 
 mod capture;
 mod chains;
+mod claims;
 mod fetch;
 mod files;
 mod flush;
@@ -43,13 +46,12 @@ use std::time::{Duration, Instant};
 use basic_agent_api_types::autopilot::RestorableSpan;
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::{Config, Loaded, OffsiteConfig, Settings};
-use basic_agent_control::records::{Records, Table};
+use basic_agent_control::records::Records;
 use basic_directories::Directories;
 use basic_primary::Primary;
 use basic_primary::redis::Redis;
 use jiff::Timestamp;
 use tokio::sync::watch;
-use tracing::warn;
 
 use crate::place::Place;
 use crate::service::Node;
@@ -57,6 +59,7 @@ use crate::shared_files::SharedFiles;
 pub use crate::storage::{Location, Storage};
 pub(crate) use capture::IDLE_INTERVAL;
 pub(crate) use chains::Newest;
+pub(crate) use claims::Claims;
 pub use fetch::Fetched;
 pub(crate) use fetch::Run;
 #[doc(hidden)]
@@ -64,12 +67,6 @@ pub use flush::Occasion;
 pub(crate) use follow::Position;
 use pieces::Span;
 
-const STATE: Table = Table::new("agent.state.continuous-backup");
-const SPANS: &str = "spans";
-/// The location to which the spans belong.
-const PLACE: &str = "place";
-/// The moment that a drill has failed to restore, until the writer has withdrawn its chain.
-const FAILED: &str = "failed";
 /// The first scheduled backup waits at most this long for the files, because a standby cannot see the writer fail.
 const FIRST_FILES_MAX: Duration = Duration::from_secs(600);
 /// A part beside the log is reported once it has been behind for this long.
@@ -88,6 +85,10 @@ pub struct Continuous {
     place: Arc<Place>,
     check_interval: Duration,
     primary: Primary,
+    /// The name of the further database whose log this is. `None` for `[database]`, with which all else is stored.
+    database: Option<String>,
+    /// The logs of the further databases, which this one runs and reports on.
+    further: Vec<Arc<Self>>,
     directories: Option<Directories>,
     records: Records,
     /// The released [`Continuous::omit_redis`] sets it late.
@@ -166,7 +167,21 @@ impl Continuous {
         let offsite = &settings.offsite;
         let primary = node.primary.clone().filter(|_| offsite.continuous)?;
         let records = node.records.clone();
+        let further = node.databases.iter().map(|(name, server)| {
+            let primary = server.primary.clone();
+            Arc::new(Self {
+                database: Some(name.to_owned()),
+                ..Self::at(
+                    settings,
+                    place.clone(),
+                    node.name(),
+                    primary,
+                    records.clone(),
+                )
+            })
+        });
         Some(Arc::new(Self {
+            further: further.collect(),
             directories: node.directories.clone(),
             has_redis: settings.redis.is_some().into(),
             redis: node.redis.store().cloned(),
@@ -189,6 +204,8 @@ impl Continuous {
             place,
             check_interval: config.backup.interval.min(CHECK_INTERVAL),
             primary,
+            database: None,
+            further: Vec::new(),
             directories: None,
             records,
             has_redis: false.into(),
@@ -212,13 +229,28 @@ impl Continuous {
         }
     }
 
-    /// The spans of time that can be restored, oldest first, as the writer has last published them.
+    /// The spans of time to which every database can be restored, oldest first, as the writers have last published them.
     pub(crate) fn restorable(&self) -> Vec<RestorableSpan> {
-        let mut spans = claimed(&self.records);
-        if self.has_moved() {
-            spans.clear();
-        }
+        let further = self.further.iter().map(|log| log.own_spans());
+        let spans = further.fold(self.own_spans(), |all, own| pieces::intersect(&all, &own));
         pieces::describe(&spans)
+    }
+
+    fn own_spans(&self) -> Vec<Span> {
+        match self.has_moved() {
+            true => Vec::new(),
+            false => self.claims().claimed(),
+        }
+    }
+
+    fn claims(&self) -> Claims<'_> {
+        Claims::new(&self.records, self.database.as_deref())
+    }
+
+    /// The part of the storage that has this log.
+    async fn storage(&self) -> crate::storage::Result<Storage> {
+        let whole = self.place.access.open().await?;
+        Ok(whole.of_database(self.database.as_deref()))
     }
 
     /// Whether the first base copy may be uploading all files. A scheduled backup that waits for it uploads none again.
@@ -227,13 +259,13 @@ impl Continuous {
         self.directories.is_some()
             && self.started.elapsed() < FIRST_FILES_MAX
             && failure.is_none_or(|(_, since)| since.elapsed() < FAILURE_DELAY)
-            && self.restorable().is_empty()
+            && self.own_spans().is_empty()
     }
 
     /// Whether the published spans are those of another bucket or prefix. A directory's path may differ between nodes.
     fn has_moved(&self) -> bool {
         let own = self.place.access.location.to_string();
-        let published = self.records.get::<String>(STATE, PLACE).ok().flatten();
+        let published = self.claims().place();
         published.is_some_and(|it| it != own && [&it, &own].iter().any(|it| it.starts_with("s3:")))
     }
 
@@ -260,11 +292,20 @@ impl Continuous {
                 .next("stop the copy, or give it its own place with `basic-agent backup setup`");
             findings.push(finding.subject("twin"));
         }
-        (findings.into_iter().map(|it| it.about(&self.node))).collect()
+        let own = findings.into_iter().map(|it| it.about(&self.node));
+        own.chain(self.further.iter().flat_map(|log| log.findings()))
+            .collect()
     }
 
     fn log_finding(&self) -> Option<Finding> {
-        let newest = newest_moment(&self.records);
+        let newest = self.claims().newest_moment();
+        let (backup, subject) = match &self.database {
+            Some(name) => (
+                format!("the continuous backup of the database {name}"),
+                format!("continuous.{name}"),
+            ),
+            None => ("the continuous backup".to_owned(), "continuous".to_owned()),
+        };
         let evidence = match newest {
             Some(newest) => format!("the newest restorable moment is {newest:.0}"),
             None => "no moment can be restored yet".to_owned(),
@@ -275,21 +316,21 @@ impl Continuous {
         let failure = failure.filter(|(_, since)| since.elapsed() >= FAILURE_DELAY);
         let finding = match (failure, self.maintenance_failure.borrow().clone()) {
             (Some((error, _)), _) => {
-                let fact = format!("the continuous backup to {} failed", self.place.access.location);
+                let fact = format!("{backup} to {} failed", self.place.access.location);
                 (Finding::error(Kind::ContinuousBackupFailed, fact).cause(error))
                     .next("remove the cause; the agent retries automatically")
             }
-            _ if is_late => Finding::warning(Kind::ContinuousBackupBehind, "the continuous backup is behind")
+            _ if is_late => Finding::warning(Kind::ContinuousBackupBehind, format!("{backup} is behind"))
                 .cause("the writer is taking a base copy, has slow or failing storage, or lacks [backup] continuous")
                 .next("see `basic-agent status` on the writer"),
             (None, Some(error)) => {
-                let fact = "the continuous backup cannot check, replace or delete its base copies";
+                let fact = format!("{backup} cannot check, replace or delete its base copies");
                 (Finding::warning(Kind::BaseCopyFailed, fact).cause(error))
                     .next("remove the cause; until then the stored log grows")
             }
             (None, None) => return None,
         };
-        Some(finding.subject("continuous").evidence(evidence))
+        Some(finding.subject(subject).evidence(evidence))
     }
 }
 
@@ -308,50 +349,6 @@ impl Part {
             .evidence(format!("for {} s", lag.since.elapsed().as_secs()))
             .next("remove the cause, or wait for the upload; the agent retries automatically")
     }
-}
-
-/// The newest moment that the cluster's continuous backup can restore.
-pub(crate) fn newest_moment(records: &Records) -> Option<Timestamp> {
-    last_moment(claimed(records))
-}
-
-/// Like [`newest_moment`], even if the last drill has failed on it.
-pub(crate) fn stored_moment(records: &Records) -> Option<Timestamp> {
-    last_moment(published(records))
-}
-
-/// Withdraws the claim to a moment that a drill has failed to restore, or notes that one has passed.
-pub(crate) async fn note_drill(records: &Records, failed: Option<Timestamp>) {
-    let noted = match failed {
-        Some(moment) => records.put(STATE, FAILED, &moment.as_millisecond()).await,
-        None => records.delete(STATE, FAILED).await.map(drop),
-    };
-    if let Err(error) = noted {
-        warn!(%error, "the writer cannot be told the result of the drill");
-    }
-}
-
-fn last_moment(spans: Vec<Span>) -> Option<Timestamp> {
-    // A span from a clock that was far ahead must not hide that the backup has stopped.
-    let limit = (Timestamp::now() + AGE_MAX).as_millisecond();
-    let newest = spans.into_iter().rfind(|span| span.from <= limit)?;
-    Timestamp::from_millisecond(newest.until).ok()
-}
-
-fn failed_moment(records: &Records) -> Option<i64> {
-    records.get(STATE, FAILED).ok().flatten()
-}
-
-fn claimed(records: &Records) -> Vec<Span> {
-    let failed = failed_moment(records);
-    let mut spans = published(records);
-    spans.retain(|span| failed.is_none_or(|moment| !span.contains(moment)));
-    spans
-}
-
-fn published(records: &Records) -> Vec<Span> {
-    let spans = records.get(STATE, SPANS);
-    spans.ok().flatten().unwrap_or_default()
 }
 
 /// The time in milliseconds since 1970.

@@ -77,6 +77,18 @@ impl Span {
     }
 }
 
+/// The times that are in both lists.
+pub(super) fn intersect(one: &[Span], other: &[Span]) -> Vec<Span> {
+    let pairs = one
+        .iter()
+        .flat_map(|own| other.iter().map(move |theirs| (own, theirs)));
+    let common = pairs.map(|(own, theirs)| Span {
+        from: own.from.max(theirs.from),
+        until: own.until.min(theirs.until),
+    });
+    common.filter(|span| span.from <= span.until).collect()
+}
+
 impl Chain {
     pub(super) fn new(name: String, owner: String, objects: &[String]) -> Self {
         let mut all = Vec::from_iter(objects.iter().filter_map(|name| Piece::parse(name)));
@@ -203,6 +215,18 @@ pub(super) mod tests {
         };
         let objects = Vec::from_iter((1..).zip(spans).map(piece));
         Chain::new(name.to_owned(), owner.to_owned(), &objects)
+    }
+
+    #[test]
+    fn a_time_is_restorable_only_if_every_log_has_it() {
+        let span = |from, until| Span { from, until };
+        let first = [span(10, 20), span(30, 60)];
+        let further = [span(15, 35), span(50, 70)];
+        assert_eq!(
+            intersect(&first, &further),
+            [span(15, 20), span(30, 35), span(50, 60)]
+        );
+        assert_eq!(intersect(&first, &[]), []);
     }
 
     #[test]

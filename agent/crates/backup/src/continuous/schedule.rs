@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use basic_agent_http::retry::RetryPolicy;
 use basic_os::pace;
+use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::info;
@@ -17,9 +18,7 @@ use tracing::info;
 use super::chains::{Header, Tip, require_alone};
 use super::shipper::Shipper;
 use super::upkeep::{Current, Verdict};
-use super::{
-    Continuous, PLACE, Part, STATE, Storage, failed_moment, note_drill, now, other, published,
-};
+use super::{Continuous, Part, Storage, now, other};
 use crate::place::{Entry, OWNER_INTERVAL};
 use crate::series::Series;
 use crate::settings;
@@ -38,6 +37,11 @@ const PAUSE_MAX_MS: u64 = 3_600_000;
 impl Continuous {
     /// Ships the log whenever this node is the writer, for as long as the agent runs.
     pub async fn run(self: Arc<Self>) {
+        let logs = [&self].into_iter().chain(&self.further);
+        join_all(logs.map(|log| log.clone().run_own())).await;
+    }
+
+    async fn run_own(self: Arc<Self>) {
         let mut changes = self.place.changes();
         let mut failures = 0;
         let mut was_refused = false;
@@ -82,15 +86,12 @@ impl Continuous {
         if self.has_moved() {
             self.spans.send_replace(Vec::new());
             self.publish_spans().await;
-            note_drill(&self.records, None).await;
+            self.claims().note_drill(None).await;
         } else {
-            self.spans.send_replace(published(&self.records));
+            self.spans.send_replace(self.claims().published());
         }
         let place = self.place.access.location.to_string();
-        self.records
-            .put(STATE, PLACE, &place)
-            .await
-            .map_err(other)?;
+        self.claims().set_place(&place).await.map_err(other)?;
         tokio::select! {
             ended = self.keep_log(entry) => ended,
             error = self.refusal(changes) => Err(error),
@@ -103,7 +104,8 @@ impl Continuous {
 
     /// A directory belongs to the cluster that is writing there.
     async fn enter(&self) -> Result<Entry> {
-        let entry = self.place.enter().await?.require_claim()?;
+        let mut entry = self.place.enter().await?.require_claim()?;
+        entry.storage = entry.storage.of_database(self.database.as_deref());
         if entry.storage.bucket().is_none() {
             require_alone(&entry.storage.chains().await?, &entry.lineage())?;
         }
@@ -247,8 +249,8 @@ impl Continuous {
     /// Returns once a drill has failed on the log.
     async fn failed_drill(&self) {
         sleep(CHECK_INTERVAL_MIN).await;
-        let mut changes = self.records.changes(STATE);
-        while failed_moment(&self.records).is_none() {
+        let mut changes = self.claims().changes();
+        while self.claims().failed_moment().is_none() {
             let _ = pace::until_tick(pace::SAFETY_INTERVAL, changes.changed()).await;
         }
     }

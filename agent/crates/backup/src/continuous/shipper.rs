@@ -13,7 +13,7 @@ use tracing::{debug, warn};
 
 use super::capture::{Cutter, Mark};
 use super::pieces::{self, Piece, Span};
-use super::{Continuous, SPANS, STATE, other};
+use super::{Continuous, other};
 use crate::storage::Result;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -120,7 +120,7 @@ impl Continuous {
     }
 
     async fn upload(&self, chain: &str, piece: Piece, packed: &[u8]) -> Result<()> {
-        let storage = self.place.access.open().await?;
+        let storage = self.storage().await?;
         storage.put_piece(chain, piece, packed.to_owned()).await
     }
 
@@ -156,7 +156,7 @@ impl Continuous {
             pieces::end_at(&mut spans, complete_at);
         }
         spans.drain(..spans.len().saturating_sub(SPANS_MAX));
-        if let Err(error) = self.records.put(STATE, SPANS, &spans).await {
+        if let Err(error) = self.claims().publish(&spans).await {
             debug!(%error, "the restorable spans cannot be published");
         }
     }

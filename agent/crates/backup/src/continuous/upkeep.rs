@@ -8,7 +8,7 @@ use tracing::warn;
 use super::chains::{is_growing, require_alone};
 use super::fetch::choose;
 use super::pieces::{self, Chain, MARK_DISTANCE_MAX};
-use super::{Continuous, Storage, failed_moment, note_drill, now};
+use super::{Continuous, Storage, now};
 use crate::storage::{Error, Result};
 
 /// A chain without marks is spared for this long in a bucket.
@@ -38,8 +38,8 @@ impl Continuous {
         lineage: &[String],
         current: Option<Current<'_>>,
     ) -> Result<Verdict> {
-        let storage = self.place.access.open().await?;
-        let failed = failed_moment(&self.records);
+        let storage = self.storage().await?;
+        let failed = self.claims().failed_moment();
         self.unlisted.send_replace(Vec::new());
         let mut chains = storage.chains().await?;
         let is_current = |chain: &Chain| current.is_some_and(|it| it.name == chain.name);
@@ -76,7 +76,7 @@ impl Continuous {
         self.spans.send_replace(pieces::join(spans));
         self.publish_spans().await;
         if failed.is_some() {
-            note_drill(&self.records, None).await;
+            self.claims().note_drill(None).await;
         }
         if current.is_some() && own.is_none_or(|chain| !chain.lost.is_empty()) {
             let fault =

@@ -30,7 +30,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info};
 
-use crate::continuous::{note_drill, stored_moment};
+use crate::continuous::Claims;
 use crate::schedule::Backups;
 pub use plan::{Outcome, Plan, PlannedDatabase};
 use schedule::{Nodes, Record};
@@ -96,15 +96,24 @@ impl Drills {
             turn: Mutex::default(),
             published: watch::Sender::default(),
         });
-        this.follow(config, offsite, backups);
+        this.follow(Plan::new(config, offsite), config, offsite, backups);
         let weak = Arc::downgrade(&this);
         this.rpc.handle(METHOD, move |()| Self::serve(weak.clone()));
         this
     }
 
     /// Makes later drills use these settings.
-    pub(crate) fn follow(
+    pub(crate) fn follow_settings(
         &self,
+        settings: &basic_agent_config::Settings,
+        backups: Option<Arc<Backups>>,
+    ) {
+        self.follow(Plan::of(settings), settings, &settings.offsite, backups);
+    }
+
+    fn follow(
+        &self,
+        plan: Plan,
         config: &Config,
         offsite: &OffsiteConfig,
         backups: Option<Arc<Backups>>,
@@ -112,7 +121,7 @@ impl Drills {
         let backups = backups.filter(|_| !config.node.is_witness());
         let own = backups.map(|backups| Own {
             backups,
-            plan: Plan::new(config, offsite),
+            plan,
             is_continuous: offsite.continuous,
             interval: offsite.drill_interval,
         });
@@ -256,16 +265,25 @@ impl Drills {
         plan.name = newest.name;
         if own.is_continuous {
             // The moment that `status` claims. What the storage lists would hide the loss of the newest log.
-            plan.moment = stored_moment(&self.records);
+            plan.moment = Claims::new(&self.records, None).stored_moment();
+            for (name, further) in &mut plan.further {
+                further.moment = Claims::new(&self.records, Some(name)).stored_moment();
+            }
             if plan.moment.is_none() {
                 return Outcome::failure("the continuous backup has no restorable moment");
             }
         }
         let outcome = scratch::run(&plan, newest.bytes).await;
-        if let Some(moment) = plan.moment
-            && (outcome.failed_log || outcome.error.is_none())
-        {
-            note_drill(&self.records, outcome.failed_log.then_some(moment)).await;
+        let further = plan.further.iter().map(|(name, further)| {
+            let has_failed = outcome.failed_database.as_ref() == Some(name);
+            (Some(name.as_str()), further.moment, has_failed)
+        });
+        let logs = Vec::from_iter(further.chain([(None, plan.moment, outcome.failed_log)]));
+        for (name, moment, has_failed) in logs {
+            if moment.is_some() && (has_failed || outcome.error.is_none()) {
+                let claims = Claims::new(&self.records, name);
+                claims.note_drill(moment.filter(|_| has_failed)).await;
+            }
         }
         outcome
     }

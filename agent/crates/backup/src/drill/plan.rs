@@ -2,9 +2,10 @@
 //!
 //! The agent passes its own settings, because the file may have changed since, and flags are not in it.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use basic_agent_config::{Config, DatabaseSettings, OffsiteConfig, StorageUrl};
+use basic_agent_config::{Config, DatabaseSettings, OffsiteConfig, Settings, StorageUrl};
 use basic_os::paths::{self, Intent};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,9 @@ pub struct Plan {
     pub moment: Option<Timestamp>,
     /// The node's database.
     pub database: Option<PlannedDatabase>,
+    /// The further servers, by name.
+    #[serde(default)]
+    pub(super) further: BTreeMap<String, FurtherDatabase>,
     directory: PathBuf,
     url: Option<String>,
     endpoint: Option<String>,
@@ -41,6 +45,13 @@ pub struct PlannedDatabase {
     server: Option<(PathBuf, Vec<String>)>,
 }
 
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct FurtherDatabase {
+    pub(super) database: PlannedDatabase,
+    /// The moment to restore from its continuous backup.
+    pub(super) moment: Option<Timestamp>,
+}
+
 /// The result of a drill's process.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -55,6 +66,9 @@ pub struct Outcome {
     #[serde(default)]
     #[doc(hidden)]
     pub failed_log: bool,
+    /// The further database whose continuous backup it has read, and cannot restore.
+    #[serde(default)]
+    pub(super) failed_database: Option<String>,
 }
 
 impl Plan {
@@ -77,18 +91,32 @@ impl Plan {
             scratch: std::path::absolute(&scratch).unwrap_or(scratch),
             name: String::new(),
             moment: None,
-            database: config.database.url.as_ref().map(|url| PlannedDatabase {
-                url: url.expose().to_owned(),
-                password_file: config.database.password_file.clone(),
-                is_primary: database.is_primary(),
-                server: server.map(|it| (it.data_dir.clone(), it.command.words().to_vec())),
-            }),
+            database: PlannedDatabase::of(config),
+            further: BTreeMap::new(),
             directory: config.backup.dir.clone().unwrap_or_default(),
             url: offsite.url.as_ref().map(ToString::to_string),
             endpoint: offsite.endpoint.clone(),
             region: offsite.region.clone(),
             credentials_file: offsite.credentials_file.clone(),
             key_file: offsite.key_file.clone(),
+        }
+    }
+
+    /// Like [`Plan::new`], with the further servers.
+    pub(super) fn of(settings: &Settings) -> Self {
+        let further = settings.further_databases().filter_map(|(name, own)| {
+            let database = PlannedDatabase::of(&own)?;
+            Some((
+                name.to_owned(),
+                FurtherDatabase {
+                    database,
+                    moment: None,
+                },
+            ))
+        });
+        Self {
+            further: further.collect(),
+            ..Self::new(settings, &settings.offsite)
         }
     }
 
@@ -106,6 +134,18 @@ impl Plan {
 }
 
 impl PlannedDatabase {
+    fn of(config: &Config) -> Option<Self> {
+        let database = DatabaseSettings::of(config);
+        Some(Self {
+            url: config.database.url.as_ref()?.expose().to_owned(),
+            password_file: config.database.password_file.clone(),
+            is_primary: database.is_primary(),
+            server: database
+                .server()
+                .map(|it| (it.data_dir.clone(), it.command.words().to_vec())),
+        })
+    }
+
     /// Whether the topology is `primary`, whose backup is only a dump.
     pub fn is_primary(&self) -> bool {
         self.is_primary

@@ -55,8 +55,16 @@ async fn prepare(plan: &Plan, stored: u64) -> io::Result<()> {
         .and_then(|()| paths::open_with(path, OFlags::DIRECTORY | OFlags::NOFOLLOW, 0))
         .and_then(|directory| directory.set_permissions(Permissions::from_mode(0o711)));
     created.map_err(|it| io::Error::other(format!("cannot create {}: {it}", path.display())))?;
-    let live = plan.database.as_ref().map(|it| it.settings().data_dir);
-    let live = spawn_blocking(move || live.as_deref().map_or(0, size_of)).await?;
+    let further = plan.further.values().map(|further| &further.database);
+    let live = Vec::from_iter(
+        plan.database
+            .iter()
+            .chain(further)
+            .map(|it| it.settings().data_dir),
+    );
+    // The servers are restored one after another.
+    let live = spawn_blocking(move || live.iter().map(|path| size_of(path)).max()).await?;
+    let live = live.unwrap_or(0);
     let needed = 2 * live + 3 * stored;
     let spare = spare_bytes(path)?;
     if spare <= needed {

@@ -22,7 +22,7 @@ use crate::restore::{Failure, State};
 use crate::storage::{Parts, Repository};
 
 /// The outcome must fit in one line of output, of 16 KiB.
-const LINES_MAX: usize = 16;
+const LINES_MAX: usize = 32;
 const LINE_CHARS_MAX: usize = 200;
 const ERROR_CHARS_MAX: usize = 800;
 const NICENESS: i32 = 5;
@@ -37,6 +37,7 @@ struct Worker {
     checked: Vec<String>,
     skipped_database: bool,
     failed_log: bool,
+    failed_database: Option<String>,
 }
 
 /// Carries out the plan in this process. `launcher` runs the scratch server.
@@ -50,6 +51,7 @@ pub async fn work(plan: Plan, launcher: Launcher) -> Outcome {
         checked: Vec::new(),
         skipped_database: false,
         failed_log: false,
+        failed_database: None,
     };
     let result = worker.run().await;
     let mut outcome = Outcome::default();
@@ -57,6 +59,7 @@ pub async fn work(plan: Plan, launcher: Launcher) -> Outcome {
     outcome.checked = lines.map(|line| shorten(line, LINE_CHARS_MAX)).collect();
     outcome.skipped_database = worker.skipped_database;
     outcome.failed_log = worker.failed_log;
+    outcome.failed_database = worker.failed_database;
     outcome.error = (result.err()).map(|error| shorten(&error.to_string(), ERROR_CHARS_MAX));
     outcome
 }
@@ -84,7 +87,79 @@ impl Worker {
         self.clear()?;
         let replayed = self.continuous(moment).await;
         self.failed_log = replayed.as_ref().is_err_and(Failure::blames_log);
-        replayed.map_err(|error| format!("the continuous backup up to {moment:.0}: {error}").into())
+        replayed.map_err(|error| format!("the continuous backup up to {moment:.0}: {error}"))?;
+        for (name, further) in self.plan.further.clone() {
+            let moment = further.moment.ok_or_else(|| {
+                format!("the continuous backup has no restorable moment of the database {name}")
+            })?;
+            if let Err(error) = self.further_log(&name, &further.database, moment).await {
+                let cause = format!(
+                    "the continuous backup of the database {name} up to {moment:.0}: {error}"
+                );
+                self.failed_database = error.blames_log().then_some(name);
+                return Err(cause.into());
+            }
+        }
+        Ok(())
+    }
+
+    async fn further_log(
+        &mut self,
+        name: &str,
+        database: &PlannedDatabase,
+        moment: Timestamp,
+    ) -> std::result::Result<(), Failure> {
+        let mut state = self.replay(Some(name), Some(database), moment).await?;
+        let checked = state.replay.check().await.map_err(Failure::Replay)?;
+        self.note_server(&format!("database {name}: replayed in"), &checked);
+        Ok(())
+    }
+
+    /// Replays the log of `[database]`, or of the named further server.
+    async fn replay(
+        &self,
+        name: Option<&str>,
+        database: Option<&PlannedDatabase>,
+        moment: Timestamp,
+    ) -> std::result::Result<State, Failure> {
+        let (location, config) = self.plan.storage();
+        let storage = Storage::open(&location, &config)?.of_database(name);
+        if matches!(location, Location::Bucket(_)) {
+            await_listed(&storage, moment).await;
+        }
+        let replay =
+            Replay::inside(database.map(PlannedDatabase::settings), &self.plan.scratch).await;
+        let replay = replay.map_err(Failure::Unfit)?;
+        State::read(&storage, moment, replay, &self.private, &mut Unwatched).await
+    }
+
+    /// Where the dump of the further server with this index is unpacked.
+    fn further_dump(&self, index: usize) -> PathBuf {
+        self.private.join(format!("database-{index}"))
+    }
+
+    /// `names` are those of the backup's further dumps, in their order.
+    async fn further_dumps(&mut self, names: &[String]) -> Result {
+        for (name, further) in self.plan.further.clone() {
+            let checked = async {
+                let index = names.iter().position(|own| *own == name);
+                let dump =
+                    File::open(self.further_dump(index.ok_or("the backup has no dump of it")?))?;
+                let settings = further.database.settings();
+                Result::Ok(check_dump(&settings, dump, &self.plan.scratch, &self.launcher).await?)
+            };
+            match checked.await {
+                Ok(checked) => self.note_server(&format!("database {name}: loaded into"), &checked),
+                // A recovery takes it from the continuous backup, which is checked next.
+                Err(error) if self.plan.moment.is_some() => self.checked.push(format!(
+                    "database {name}: the scheduled backup's dump was NOT LOADED: {error}"
+                )),
+                Err(error) => {
+                    return Err(format!("the database {name} cannot be restored: {error}").into());
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn scheduled(&mut self) -> Result {
@@ -129,22 +204,16 @@ impl Worker {
             fs::remove_file(redis)?;
         }
         self.database(survey.database.then_some(&database)).await?;
+        self.further_dumps(&survey.notes.databases).await?;
         self.omitted(&survey.notes.omitted);
         Ok(())
     }
 
     /// Replays the backup as a recovery does.
     async fn continuous(&mut self, moment: Timestamp) -> std::result::Result<(), Failure> {
-        let (location, config) = self.plan.storage();
-        let storage = Storage::open(&location, &config)?;
-        if matches!(location, Location::Bucket(_)) {
-            await_listed(&storage, moment).await;
-        }
-        let settings = self.plan.database.as_ref().map(PlannedDatabase::settings);
-        let replay = Replay::inside(settings, &self.plan.scratch).await;
-        let replay = replay.map_err(Failure::Unfit)?;
-        let mut state =
-            State::read(&storage, moment, replay, &self.private, &mut Unwatched).await?;
+        let mut state = self
+            .replay(None, self.plan.database.as_ref(), moment)
+            .await?;
         let moment = state.moment;
         (self.checked).push(format!("continuous backup: replayed up to {moment:.0}"));
         if let Some(files) = &state.files {
@@ -162,7 +231,7 @@ impl Worker {
             self.note_sqlite(&check_sqlite(path).map_err(Failure::Replay)?);
         } else if state.replay.has_server() {
             let checked = state.replay.check().await.map_err(Failure::Replay)?;
-            self.note_server("replayed in", &checked);
+            self.note_server("database: replayed in", &checked);
         } else if self.plan.database.is_some() {
             return Err(io::Error::other("it has no database").into());
         }
@@ -183,6 +252,13 @@ impl Worker {
             database.write_all(&piece.frame.attachment()?.unwrap_or_default())?;
             files.write_all(&piece.frame.files()?.unwrap_or_default())?;
             redis.write_all(&piece.frame.redis()?.unwrap_or_default())?;
+            if let Some(index) = piece.frame.further_database() {
+                let mut dump = File::options()
+                    .create(true)
+                    .append(true)
+                    .open(self.further_dump(index))?;
+                dump.write_all(&piece.frame.further_dump(index)?.unwrap_or_default())?;
+            }
             if let Item::Writes(writes) = &piece.item {
                 documents.take_in(writes)?;
             }
@@ -254,7 +330,7 @@ impl Worker {
         };
         match checked {
             Ok(checked) if is_sqlite => self.note_sqlite(&checked),
-            Ok(checked) => self.note_server("loaded into", &checked),
+            Ok(checked) => self.note_server("database: loaded into", &checked),
             // A recovery takes the database from the continuous backup, which is checked next.
             Err(error) if !is_sqlite && self.plan.moment.is_some() => {
                 (self.checked).push(format!(
@@ -280,9 +356,7 @@ impl Worker {
     fn note_server(&mut self, how: &str, checked: &Checked) {
         let engine = &checked.engine;
         let tables = counted(checked.tables, "table");
-        (self.checked).push(format!(
-            "database: {how} a new {engine} server, and read {tables}"
-        ));
+        (self.checked).push(format!("{how} a new {engine} server, and read {tables}"));
         self.remarks("not restored", &checked.omitted);
     }
 

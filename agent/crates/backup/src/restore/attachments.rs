@@ -1,5 +1,6 @@
 //! Sends the database, the files and Redis of a backup to the agent.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read as _, Seek as _};
 use std::path::Path;
@@ -38,6 +39,8 @@ pub(super) struct Uploads<'a> {
 #[derive(Debug, Default)]
 pub struct Report {
     pub database: Option<basic_sql::Restored>,
+    /// The further servers, by name.
+    pub databases: BTreeMap<String, basic_sql::Restored>,
     pub files: Option<FilesRestored>,
     pub redis: Option<RedisRestored>,
     /// What was not restored, in words.
@@ -46,7 +49,29 @@ pub struct Report {
     pub has_failed: bool,
 }
 
+/// The route of an `action` on `[database]`, or on the named further server.
+pub(super) fn database_route(name: Option<&str>, action: &str) -> Target {
+    match name {
+        Some(name) => Target::new("/v1/databases").segment(name).segment(action),
+        None => Target::new("/v1/database").segment(action),
+    }
+}
+
 impl Attachments<'_> {
+    /// Restores the further server whose dump has this index.
+    pub(super) async fn further_database(
+        &self,
+        index: usize,
+        name: &str,
+        all: bool,
+        delete_newer: bool,
+    ) -> Result<basic_sql::Restored, Error> {
+        let target = database_route(Some(name), "restore")
+            .parameter("delete_newer", &delete_newer.to_string())
+            .optional("all", all.then_some("true"));
+        self.upload(target, |frame| frame.further_dump(index)).await
+    }
+
     pub(super) async fn database(
         &self,
         all: bool,
@@ -78,7 +103,7 @@ impl Attachments<'_> {
     async fn upload<T: DeserializeOwned>(
         &self,
         target: Target,
-        chunk_of: fn(&Frame) -> Result<Option<Vec<u8>>, BackupError>,
+        chunk_of: impl Fn(&Frame) -> Result<Option<Vec<u8>>, BackupError>,
     ) -> Result<T, Error> {
         let words = self.words;
         let client = self.client;
@@ -96,9 +121,13 @@ impl Attachments<'_> {
 }
 
 impl Uploads<'_> {
-    /// Saves and replaces the database.
-    pub(super) async fn database(&self, dump: File) -> Result<basic_sql::Restored, Error> {
-        let target = Target::new("/v1/database/restore").parameter("delete_newer", "true");
+    /// Saves and replaces the database of `[database]`, or of the named further server.
+    pub(super) async fn database(
+        &self,
+        name: Option<&str>,
+        dump: File,
+    ) -> Result<basic_sql::Restored, Error> {
+        let target = database_route(name, "restore").parameter("delete_newer", "true");
         self.send_file(target, dump).await
     }
 
@@ -191,6 +220,27 @@ impl Report {
         mut restored: basic_sql::Restored,
         output: &mut dyn Console,
     ) {
+        self.note_outcome(&mut restored, output);
+        self.database = Some(restored);
+    }
+
+    /// Like [`Report::note_database`], for a further server.
+    pub(super) fn note_further(
+        &mut self,
+        name: &str,
+        mut restored: basic_sql::Restored,
+        output: &mut dyn Console,
+    ) {
+        let tables = restored.tables.len();
+        output.remark(&format!(
+            "database {}: {tables} tables restored",
+            Printable::plain(name)
+        ));
+        self.note_outcome(&mut restored, output);
+        self.databases.insert(name.to_owned(), restored);
+    }
+
+    fn note_outcome(&mut self, restored: &mut basic_sql::Restored, output: &mut dyn Console) {
         restored.saved.iter().for_each(|path| saved(path, output));
         if !restored.accounts.is_empty() {
             let names = restored.accounts.join(", ");
@@ -200,7 +250,6 @@ impl Report {
             ));
         }
         self.omitted.append(&mut restored.omitted);
-        self.database = Some(restored);
     }
 
     pub(super) fn note_files(&mut self, files: FilesRestored, output: &mut dyn Console) {

@@ -3,7 +3,7 @@
 //! A database server gets the replayed data directory. A dump stands in for that if the directory would change other
 //! databases without the operator's consent, or if the agent cannot take it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::BufWriter;
 use std::path::Path;
@@ -20,7 +20,7 @@ use basic_sql::Restored;
 use jiff::Timestamp;
 
 use super::PointInTime;
-use super::attachments::{Report, Uploads};
+use super::attachments::{Report, Uploads, database_route};
 use super::directory::require_space;
 use super::moment::no_space;
 use super::preflight::Receiver;
@@ -30,16 +30,22 @@ use crate::{Console, DATABASE_TIMEOUT, Error, unusable};
 
 /// The cluster that is to be rolled back.
 pub struct Cluster<'a> {
-    /// The other databases of its server. They are rolled back too only with `whole_server`.
+    /// The other databases of its servers. They are rolled back too only with `whole_server`.
     pub other_databases: BTreeSet<String>,
     pub whole_server: bool,
     /// Whether to go on although the cluster lacks a directory of the backup.
     pub force: bool,
+    /// By the name of a further server, or `None` for that of `[database]`.
+    servers: BTreeMap<Option<String>, Server>,
+    receiver: Receiver,
+    uploads: Uploads<'a>,
+}
+
+/// How one database server is rolled back.
+struct Server {
     /// Why the agent cannot take a data directory from this process.
     obstacle: Option<String>,
     replay: Option<Replay>,
-    receiver: Receiver,
-    uploads: Uploads<'a>,
 }
 
 impl<'a> Cluster<'a> {
@@ -53,22 +59,38 @@ impl<'a> Cluster<'a> {
             other_databases: BTreeSet::new(),
             whole_server: false,
             force: false,
-            obstacle: None,
-            replay: None,
+            servers: BTreeMap::new(),
             receiver: Receiver::read(client).await?,
             uploads: Uploads { words, client },
         };
-        let settings = &restore.settings;
-        let server = settings.database.server();
-        if let Some(server) = server.and_then(|_| primary::settings(settings, "")) {
-            this.obstacle = this.begin_replay(server).await.err();
+        let further = restore
+            .settings
+            .further_databases()
+            .map(|(name, own)| (Some(name), own));
+        for (name, settings) in [(None, restore.settings.clone())]
+            .into_iter()
+            .chain(further)
+        {
+            let server = settings.database.server();
+            if let Some(server) = server.and_then(|_| primary::settings(&settings, "")) {
+                let begun = this.begin_replay(name, server).await;
+                let server = Server {
+                    obstacle: begun.as_ref().err().cloned(),
+                    replay: begun.ok(),
+                };
+                this.servers.insert(name.map(str::to_owned), server);
+            }
         }
         Ok(this)
     }
 
     /// Fails if `whole_server` cannot be carried out.
     pub fn check(&self) -> Result<(), Error> {
-        match self.obstacle.as_ref().filter(|_| self.whole_server) {
+        let obstacle = self
+            .servers
+            .values()
+            .find_map(|server| server.obstacle.as_ref());
+        match obstacle.filter(|_| self.whole_server) {
             Some(cause) => Err(unusable(format!(
                 "the whole server cannot be rolled back from here: {cause}"
             ))),
@@ -76,14 +98,18 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    pub(super) fn take_replay(&mut self) -> Option<Replay> {
-        self.replay.take()
+    pub(super) fn take_replay(&mut self, name: Option<&str>) -> Option<Replay> {
+        self.servers
+            .get_mut(&name.map(str::to_owned))?
+            .replay
+            .take()
     }
 
     /// Everything that can fail on this host comes before the first change.
     pub(super) async fn roll_back(
         &self,
         state: &mut State,
+        further: &mut BTreeMap<String, State>,
         scratch: &Path,
         output: &mut dyn Console,
     ) -> Result<Report, Error> {
@@ -110,15 +136,30 @@ impl<'a> Cluster<'a> {
                 "replacing the database, then the files; repeat this command if it does not finish",
             );
         }
+        // These go first: once this node is the writer, it takes their roles too, which would interrupt their rollback.
+        for (name, state) in further.iter_mut() {
+            let mut restored = self
+                .replace_server(Some(name), state, scratch, output)
+                .await;
+            if report.databases.is_empty() {
+                restored = progress.first(restored).await;
+            }
+            report.note_further(name, restored?, output);
+        }
         if let Some(path) = &state.sqlite {
             let file = File::open(path).map_err(no_space)?;
             report.note_database(
-                progress.first(self.uploads.database(file).await).await?,
+                progress
+                    .first(self.uploads.database(None, file).await)
+                    .await?,
                 output,
             );
         } else if state.replay.has_server() {
-            let restored = self.replace_server(state, scratch, output).await;
-            report.note_database(progress.first(restored).await?, output);
+            let mut restored = self.replace_server(None, state, scratch, output).await;
+            if further.is_empty() {
+                restored = progress.first(restored).await;
+            }
+            report.note_database(restored?, output);
         }
         if let Some(archive) = archive {
             let files = self.uploads.files_as_of(archive, began, output).await?;
@@ -148,24 +189,32 @@ impl<'a> Cluster<'a> {
         request.await.ok()?.json().ok()
     }
 
-    async fn begin_replay(&mut self, server: basic_primary::Config) -> Result<(), String> {
+    async fn begin_replay(
+        &mut self,
+        name: Option<&str>,
+        server: basic_primary::Config,
+    ) -> Result<Replay, String> {
         let mut replay = Replay::beside(server).await.map_err(|it| it.message)?;
         let mut request = ServerRollback::default();
         request.replay = replay.id().to_owned();
         request.dry_run = true;
-        self.send(&request).await.map_err(|it| it.to_string())?;
-        self.other_databases = replay.other_databases().await.map_err(|it| it.message)?;
-        self.replay = Some(replay);
-        Ok(())
+        self.send(name, &request)
+            .await
+            .map_err(|it| it.to_string())?;
+        let others = replay.other_databases().await.map_err(|it| it.message)?;
+        self.other_databases.extend(others);
+        Ok(replay)
     }
 
     async fn replace_server(
         &self,
+        name: Option<&str>,
         state: &mut State,
         scratch: &Path,
         output: &mut dyn Console,
     ) -> Result<Restored, Error> {
-        let mut obstacle = self.obstacle.clone();
+        let server = self.servers.get(&name.map(str::to_owned));
+        let mut obstacle = server.and_then(|server| server.obstacle.clone());
         if obstacle.is_none() && !self.whole_server {
             let others = state.replay.other_databases().await.map_err(unusable)?;
             let names = Vec::from_iter(others).join(", ");
@@ -180,10 +229,13 @@ impl<'a> Cluster<'a> {
             output.remark(&format!(
                 "the database is restored from a dump, because {cause}"
             ));
-            let path = scratch.join("database.sql");
+            let path = scratch.join(format!(
+                "database{}.sql",
+                name.map_or_else(String::new, |name| format!("-{name}"))
+            ));
             let omitted = state.replay.dump(&path).await.map_err(unusable)?;
             let dump = File::open(path).map_err(no_space)?;
-            let mut restored = self.uploads.database(dump).await?;
+            let mut restored = self.uploads.database(name, dump).await?;
             restored.omitted.extend(omitted.iter().cloned());
             state.omitted.extend(omitted);
             return Ok(restored);
@@ -194,15 +246,19 @@ impl<'a> Cluster<'a> {
         request.moment = Some(format!("{:.3}", state.moment));
         request.by.clone_from(&self.uploads.words.by);
         request.why.clone_from(&self.uploads.words.why);
-        restored.saved = self.send(&request).await?.saved;
+        restored.saved = self.send(name, &request).await?.saved;
         output.remark("this node is the writer, and no host may fail until the standbys have their new copies");
         Ok(restored)
     }
 
-    async fn send(&self, request: &ServerRollback) -> Result<Restored, ClientError> {
+    async fn send(
+        &self,
+        name: Option<&str>,
+        request: &ServerRollback,
+    ) -> Result<Restored, ClientError> {
         let client = self.uploads.client.with_timeout(DATABASE_TIMEOUT);
         let body = serde_json::json!(request).to_string();
-        let response = client.post(Target::new("/v1/database/rollback"), body.into());
+        let response = client.post(database_route(name, "rollback"), body.into());
         response.await?.json()
     }
 }

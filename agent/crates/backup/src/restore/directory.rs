@@ -1,5 +1,6 @@
 //! `restore --at --to`: writes a replayed state to a directory, as a dump and files.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -13,6 +14,8 @@ use crate::{Console, Error, unusable};
 
 const SCRIPT: &str = "database.sql";
 const SQLITE: &str = "database.sqlite";
+/// It has a directory with a [`SCRIPT`] for each further server.
+const DATABASES: &str = "databases";
 const DIRECTORIES: &str = "directories";
 
 /// Fails unless the directory is empty or missing.
@@ -29,16 +32,25 @@ pub(super) fn require_empty(path: &Path) -> Result<(), Error> {
 /// After a failure, the directory is as it was.
 pub(super) async fn write(
     state: &mut State,
+    further: &mut BTreeMap<String, State>,
     target: &Path,
     output: &mut dyn Console,
 ) -> Result<(), Error> {
     let existed = target.exists();
-    let written = write_parts(state, target, output).await;
+    let writing = async {
+        write_parts(state, target, output).await?;
+        for (name, state) in further {
+            write_parts(state, &target.join(DATABASES).join(name), output).await?;
+        }
+        io::Result::Ok(())
+    };
+    let written = writing.await;
     if written.is_err() {
         // What cannot be removed makes the next attempt refuse the directory.
         let _ = paths::remove_file(target.join(SCRIPT));
         let _ = paths::remove_file(target.join(SQLITE));
         let _ = paths::remove_dir_all(target.join(DIRECTORIES));
+        let _ = paths::remove_dir_all(target.join(DATABASES));
         if !existed {
             let _ = fs::remove_dir(target);
         }

@@ -138,6 +138,9 @@ impl FileRestore<'_> {
         if !self.force {
             receiver.check_directories(survey)?;
         }
+        if (self.all || self.as_new) && !self.force {
+            receiver.check_databases(survey)?;
+        }
         if self.all && !self.force {
             receiver.check_new(survey, attachments.client).await?;
         }
@@ -181,10 +184,32 @@ impl FileRestore<'_> {
                 Err(cause) => report.omitted.push(format!("the database: {cause}")),
             }
         }
+        for (index, name) in survey.notes.databases.iter().enumerate() {
+            if !receiver.databases.contains(name) {
+                report
+                    .omitted
+                    .push(format!("the database {name}: this node has none"));
+            } else if overwrites {
+                let restored = attachments.further_database(index, name, self.all, deletes);
+                report.note_further(name, restored.await?, output);
+            } else {
+                report.omitted.push(format!(
+                    "the database {name}: its rows are not merged; --as-new restores them"
+                ));
+            }
+        }
+        // A database that stays as it is may no longer fit the others.
+        let lacking = receiver
+            .databases
+            .iter()
+            .filter(|name| overwrites && survey.database && !survey.notes.databases.contains(name));
+        report.omitted.extend(
+            lacking.map(|name| format!("the database {name}: the backup does not have it")),
+        );
         if survey.redis && !overwrites {
             let what = "the data in Redis, which is not merged; --as-new restores it";
             report.omitted.push(what.to_owned());
-        } else if survey.redis && !Receiver::has_redis(attachments.client).await? {
+        } else if survey.redis && !receiver.has_redis {
             (report.omitted).push("the data in Redis: this node has no [redis]".to_owned());
         } else if survey.redis {
             report.note_redis(attachments.redis(self.all, deletes).await?, output);

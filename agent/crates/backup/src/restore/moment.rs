@@ -1,5 +1,6 @@
 //! `restore --at`: replays the continuous backup up to a moment on this host, for the cluster or for a directory.
 
+use std::collections::BTreeMap;
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -21,6 +22,8 @@ use crate::{Console, Error, unusable};
 /// The moment to restore, and where its backup is.
 pub struct PointInTime {
     pub time: Timestamp,
+    /// The time that the operator has named. Without one, each database is restored to its own newest moment.
+    wanted: Option<Timestamp>,
     pub(super) settings: Settings,
     location: Location,
     storage: Storage,
@@ -69,6 +72,7 @@ impl PointInTime {
             })?,
         };
         let storage = Storage::open(&location, &offsite).map_err(unusable)?;
+        let wanted = time;
         let time = match time {
             Some(time) => time,
             None => (storage
@@ -80,6 +84,7 @@ impl PointInTime {
         };
         Ok(Self {
             time,
+            wanted,
             settings,
             location,
             storage,
@@ -96,40 +101,66 @@ impl PointInTime {
         let mut scratch = tempfile::Builder::new();
         let scratch = scratch.permissions(Permissions::from_mode(0o711));
         let scratch = (scratch.prefix("basic-agent-").tempdir()).map_err(no_space)?;
-        let beside = match &mut target {
-            Target::Cluster(cluster) => cluster.take_replay(),
-            Target::Directory(path) => directory::require_empty(path).map(|()| None)?,
-        };
-        let replay = match beside {
-            Some(replay) => replay,
-            None => {
-                let server = primary::settings(&self.settings, "");
-                let replay = Replay::inside(server, scratch.path()).await;
-                replay.map_err(|error| unusable(Failure::Unfit(error)))?
-            }
-        };
+        if let Target::Directory(path) = &target {
+            directory::require_empty(path)?;
+        }
+        let replay = target.replay(None, &self.settings, scratch.path()).await?;
         let state = State::read(&self.storage, self.time, replay, scratch.path(), output).await;
         let mut state = state.map_err(|failure| explain(failure, &self.location))?;
         state.print_omitted(output);
+        let mut further = BTreeMap::new();
+        for (name, own) in self.settings.further_databases() {
+            let replay = target.replay(Some(name), &own, scratch.path()).await?;
+            let reading = State::read_further(
+                &self.storage,
+                name,
+                self.wanted,
+                replay,
+                scratch.path(),
+                output,
+            );
+            further.insert(name.to_owned(), reading.await?);
+        }
         let report = match target {
             Target::Cluster(cluster) => {
                 if self.settings.database.url().is_some() {
                     state.require_database()?;
                 }
                 cluster
-                    .roll_back(&mut state, scratch.path(), output)
+                    .roll_back(&mut state, &mut further, scratch.path(), output)
                     .await?
             }
             Target::Directory(path) => {
-                directory::write(&mut state, path, output).await?;
+                directory::write(&mut state, &mut further, path, output).await?;
                 Report::default()
             }
         };
+        state
+            .omitted
+            .extend(further.into_values().flat_map(|own| own.omitted));
         Ok(Reached {
             moment: state.moment,
             omitted: state.omitted,
             report,
         })
+    }
+}
+
+impl Target<'_> {
+    /// Where the log of `[database]` in `settings` is replayed. `name` is that of a further server.
+    async fn replay(
+        &mut self,
+        name: Option<&str>,
+        settings: &Settings,
+        scratch: &Path,
+    ) -> Result<Replay, Error> {
+        if let Self::Cluster(cluster) = self
+            && let Some(beside) = cluster.take_replay(name)
+        {
+            return Ok(beside);
+        }
+        let replay = Replay::inside(primary::settings(settings, ""), scratch).await;
+        replay.map_err(|error| unusable(Failure::Unfit(error)))
     }
 }
 

@@ -64,6 +64,12 @@ impl Recovery {
         if state.replay.has_server() {
             state.replay.install().await.map_err(unusable)?;
         }
+        for (name, own) in settings.further_databases() {
+            let replay = begin_replay(&own, scratch.path()).await.map_err(unusable)?;
+            let reading =
+                State::read_further(&storage, name, self.wanted, replay, scratch.path(), output);
+            reading.await?.replay.install().await.map_err(unusable)?;
+        }
         output.remark(&format!("restored the state of {:.3}", state.moment));
         if self.has_clean_end {
             output.remark("the cluster stopped cleanly at that time, so no write is missing. If it was uninstalled then, the backups lack what the plain server has written since");
@@ -140,7 +146,7 @@ impl Remainder {
         };
         let mut report = Report::default();
         if let Some(file) = self.open(SQLITE)? {
-            report.note_database(uploads.database(file).await?, output);
+            report.note_database(uploads.database(None, file).await?, output);
         }
         if let Some(archive) = self.open(FILES)? {
             report.note_files(uploads.files(archive).await?, output);

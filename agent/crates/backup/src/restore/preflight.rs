@@ -27,6 +27,9 @@ impl From<Unfit> for Error {
 pub(super) struct Receiver {
     pub(super) status: Status,
     pub(super) directories: Vec<DirectoryStatus>,
+    pub(super) has_redis: bool,
+    /// The names of its further database servers.
+    pub(super) databases: Vec<String>,
 }
 
 impl Receiver {
@@ -43,17 +46,32 @@ impl Receiver {
         };
         let own = (report.nodes.into_iter()).find(|node| node.node == status.own_id);
         let directories = own.map(|own| own.directories).unwrap_or_default();
+        let safety = match client.get(Target::new("/v1/safety")).await {
+            // The agent's release predates this route.
+            Err(ClientError::Refused { refusal }) if refusal.status() == 404 => Safety::default(),
+            response => response?.json()?,
+        };
         Ok(Self {
             status,
             directories,
+            has_redis: safety.redis.is_some(),
+            databases: safety.databases.into_keys().collect(),
         })
     }
 
-    pub(super) async fn has_redis(client: &Client) -> Result<bool, Error> {
-        match client.get(Target::new("/v1/safety")).await {
-            // The agent's release predates this route.
-            Err(ClientError::Refused { refusal }) if refusal.status() == 404 => Ok(false),
-            response => Ok(response?.json::<Safety>()?.redis.is_some()),
+    /// Fails if the backup has a further database that this node lacks.
+    pub(super) fn check_databases(&self, survey: &Survey) -> Result<(), Unfit> {
+        match survey
+            .notes
+            .databases
+            .iter()
+            .find(|name| !self.databases.contains(name))
+        {
+            Some(name) => Err(Unfit {
+                cause: format!("the backup has the database {name:?}, and this node does not"),
+                next: "add it to [databases], or skip it with --force; with --all, that also replaces any data that the cluster has",
+            }),
+            None => Ok(()),
         }
     }
 

@@ -49,6 +49,8 @@ pub struct Recovery {
     pub location: Location,
     /// The time to restore from the continuous backup, instead of the backup's database and files.
     pub moment: Option<Timestamp>,
+    /// The time that the operator has asked for. Without one, each database is restored to its own newest moment.
+    pub(super) wanted: Option<Timestamp>,
     /// The cluster has stopped cleanly at `moment`, so the backup has all its writes.
     pub has_clean_end: bool,
     /// A rehearsal gets the app's environment and shared files too.
@@ -108,6 +110,7 @@ impl Recovery {
             backup: PathBuf::new(),
             location,
             moment: at,
+            wanted: at,
             has_clean_end: false,
             with_secrets: false,
             redis_taken: None,
@@ -135,6 +138,7 @@ impl Recovery {
         let taken_by =
             taken.and_then(|it| it.checked_add(std::time::Duration::from_millis(999)).ok());
         recovery.mirror_time = at.or(taken_by.filter(|_| recovery.moment.is_none()));
+        recovery.check_further_logs(&choices).await?;
         let mut shared_files = Vec::new();
         if named.is_none() {
             let series = if recovery.moment.is_some() || is_continuous(&choices) {
@@ -161,6 +165,38 @@ impl Recovery {
         }
         survey.print_omitted(output);
         Ok(recovery)
+    }
+
+    /// Fails before any change if a further database's log lacks the wanted time. An end is clean only if all logs have one.
+    async fn check_further_logs(&mut self, choices: &Choices) -> Result<(), Error> {
+        let settings = parse(choices)?;
+        let further = settings
+            .get("databases")
+            .and_then(|all| all.as_table_like());
+        let names = Vec::from_iter(
+            further
+                .iter()
+                .flat_map(|all| all.iter())
+                .map(|(name, _)| name.to_owned()),
+        );
+        for name in names.iter().filter(|_| self.moment.is_some()) {
+            let storage = self.storage()?.of_database(Some(name));
+            let failed = |cause: String| unusable(format!("the database {name}: {cause}"));
+            let newest = storage.newest_moment().await.map_err(unusable)?;
+            let newest = newest.ok_or_else(|| {
+                failed(
+                    "it has no continuous backup yet; name a scheduled backup instead".to_owned(),
+                )
+            })?;
+            self.has_clean_end &= newest.is_end;
+            if let Some(time) = self.wanted {
+                storage
+                    .run_to(time)
+                    .await
+                    .map_err(|error| failed(error.to_string()))?;
+            }
+        }
+        Ok(())
     }
 
     /// Restores the backup's snapshot of Redis, unless [`Recovery::restore_backup`] has.

@@ -81,6 +81,35 @@ impl State {
         })
     }
 
+    /// Like [`State::read`], for the named further database. Without a `time`, it is that log's newest moment.
+    pub(super) async fn read_further(
+        whole: &Storage,
+        name: &str,
+        time: Option<Timestamp>,
+        replay: Replay,
+        scratch: &Path,
+        output: &mut dyn Console,
+    ) -> Result<Self, Error> {
+        let storage = whole.of_database(Some(name));
+        let reading = async {
+            let time = match time {
+                Some(time) => time,
+                None => {
+                    let missing = || io::Error::other("it has no continuous backup yet");
+                    storage.newest_moment().await?.ok_or_else(missing)?.time
+                }
+            };
+            Self::read(&storage, time, replay, scratch, output).await
+        };
+        let failed = |failure: Failure| unusable(format!("the database {name}: {failure}"));
+        let state = reading.await.map_err(failed)?;
+        output.remark(&format!(
+            "database {name}: replayed up to {:.3}",
+            state.moment
+        ));
+        Ok(state)
+    }
+
     pub(super) fn print_omitted(&self, output: &mut dyn Console) {
         for what in &self.omitted {
             output.remark(&format!("not in the backup: {}", Printable::plain(what)));

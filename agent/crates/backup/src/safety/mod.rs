@@ -28,6 +28,7 @@ use tokio::sync::watch;
 use tracing::debug;
 
 use self::site::Visitors;
+use crate::continuous::Claims;
 use crate::drill::Drills;
 use crate::schedule::Backups;
 use crate::service::CurrentBackups;
@@ -110,6 +111,10 @@ impl SafetyMonitor {
             if let Some(redis) = self.writer.redis().status() {
                 redundancy::include_redis(&mut safety, redis, &live);
             }
+            for (name, status) in self.writer.databases().statuses() {
+                redundancy::include(&mut safety, &status, &live);
+                safety.databases.insert(name, status);
+            }
         }
         safety.backups = self.judge().0;
         let schedules = self.schedules.borrow().clone();
@@ -122,7 +127,15 @@ impl SafetyMonitor {
             safety.backup_omits = schedule.omits;
         }
         let is_continuous = schedules.iter().any(|(_, it)| it.is_continuous);
-        let newest = crate::continuous::newest_moment(&self.records).filter(|_| is_continuous);
+        let further = self.writer.databases().iter().map(|(name, _)| Some(name));
+        let logs = further
+            .chain([None])
+            .map(|name| Claims::new(&self.records, name));
+        let newest = logs
+            .map(Claims::newest_moment)
+            .min()
+            .flatten()
+            .filter(|_| is_continuous);
         safety.restorable_until = newest.map(|time| format!("{time:.0}"));
         let takeover = self.records.get::<Takeover>(TAKEOVERS, LAST).ok().flatten();
         let takeover = takeover.filter(|it| status.report.writer.as_ref() == Some(&it.node));

@@ -60,13 +60,17 @@ pub(super) fn judge(status: &DatabaseStatus, live: &Live) -> (Redundancy, usize)
     }
 }
 
-/// The data is as safe as the weaker of the database and Redis.
-pub(super) fn include_redis(safety: &mut Safety, redis: DatabaseStatus, live: &Live) {
-    let (redundancy, hosts) = judge(&redis, live);
+/// The data is as safe as the weakest of its stores.
+pub(super) fn include(safety: &mut Safety, store: &DatabaseStatus, live: &Live) {
+    let (redundancy, hosts) = judge(store, live);
     if hosts == 0 || safety.redundancy == Redundancy::Automatic {
         safety.redundancy = redundancy;
     }
     safety.hosts_may_fail = safety.hosts_may_fail.min(hosts);
+}
+
+pub(super) fn include_redis(safety: &mut Safety, redis: DatabaseStatus, live: &Live) {
+    include(safety, &redis, live);
     let outage = outage(&redis, live).map(|cause| format!("Redis: {cause}"));
     safety.outage = safety.outage.take().or(outage);
     safety.redis = Some(redis);

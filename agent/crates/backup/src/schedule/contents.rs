@@ -9,6 +9,7 @@ use basic_agent_api_types::restore::BackupNotes;
 use basic_agent_config::Loaded;
 use basic_agent_control::records::Records;
 use basic_agent_wiring::choices;
+use basic_agent_wiring::databases::Databases;
 use basic_directories::Archive;
 use basic_directories::Gap;
 use basic_sql::{Omission, OmissionKind};
@@ -24,10 +25,28 @@ pub(crate) const REDIS: &str = "the data in Redis";
 /// The snapshot of Redis, or why there is none. `None` on a node without `[redis]`.
 pub(super) type Snapshot = Option<Result<File, basic_sql::Error>>;
 
-/// An unencrypted backup in progress: the database, the files, Redis, the notes, and then the documents.
+/// The dump of each further database, or why there is none.
+#[doc(hidden)]
+#[derive(Default)]
+pub struct FurtherDumps(Vec<(String, Result<basic_sql::Backup, basic_sql::Error>)>);
+
+impl FurtherDumps {
+    /// A server that is down does not keep the others from being backed up.
+    pub async fn take(databases: &Databases) -> Self {
+        let mut dumps = Vec::new();
+        for (name, server) in databases.iter() {
+            dumps.push((name.to_owned(), server.database.backup().await));
+        }
+        Self(dumps)
+    }
+}
+
+/// An unencrypted backup in progress: the databases, the files, Redis, the notes, and then the documents.
 pub struct Contents {
     documents: Backup,
     database: Option<basic_sql::Backup>,
+    /// In the order of their names in the notes.
+    further: Vec<basic_sql::Backup>,
     files: Option<Archive>,
     redis: Option<File>,
     notes: BackupNotes,
@@ -49,6 +68,7 @@ impl Contents {
             needs_notes: is_witness || database.is_some() || files.is_some(),
             documents,
             database,
+            further: Vec::new(),
             files,
             redis: None,
             notes: BackupNotes::default(),
@@ -100,6 +120,26 @@ impl Contents {
         self
     }
 
+    /// Adds the dumps of the further databases, or names the omissions.
+    #[doc(hidden)]
+    pub fn with_databases(mut self, dumps: FurtherDumps) -> Self {
+        for (name, dump) in dumps.0 {
+            self.needs_notes = true;
+            match dump {
+                Ok(mut dump) => {
+                    self.omissions.append(&mut dump.omissions);
+                    self.further.push(dump);
+                    self.notes.databases.push(name);
+                }
+                Err(error) => {
+                    let what = format!("the server of [databases.{name}]");
+                    self.omissions.push(Omission::failed(what, error));
+                }
+            }
+        }
+        self
+    }
+
     /// The next bytes, or `None` after the end. Blocks.
     ///
     /// # Errors
@@ -110,6 +150,12 @@ impl Contents {
         {
             return Ok(Some(bytes));
         }
+        for (index, dump) in self.further.iter_mut().enumerate() {
+            if let Some(bytes) = self.documents.attach_further_dump(index, dump)? {
+                return Ok(Some(bytes));
+            }
+        }
+        self.further.clear();
         let omitted = &mut self.omissions;
         omitted.extend(self.database.take().into_iter().flat_map(|it| it.omissions));
         if let Some(files) = &mut self.files

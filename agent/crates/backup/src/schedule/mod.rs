@@ -18,6 +18,7 @@ use basic_agent_config::{BackupConfig, Config, Loaded, OffsiteConfig, Settings};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_agent_http::retry::RetryPolicy;
+use basic_agent_wiring::databases::Databases;
 use basic_agent_wiring::redis::RedisNode;
 use basic_directories::Directories;
 use basic_membership::{AnnouncedState, Cluster};
@@ -32,6 +33,8 @@ use tracing::{debug, error, warn};
 
 pub use cluster::ClusterBackups;
 pub use contents::Contents;
+#[doc(hidden)]
+pub use contents::FurtherDumps;
 pub(crate) use contents::REDIS;
 use contents::Snapshot;
 use local::Local;
@@ -62,6 +65,7 @@ pub struct Backups {
     about: About,
     replica: Handle,
     database: Option<Database>,
+    databases: Databases,
     /// `None` for the released constructors.
     shared_files: Option<SharedFiles>,
     mirror: Option<Arc<dyn crate::mirror::Keeper>>,
@@ -81,6 +85,7 @@ pub struct Backups {
 struct Included {
     place: Option<Arc<Place>>,
     database: Option<Database>,
+    databases: Databases,
     directories: Option<Directories>,
     redis: Option<RedisNode>,
     /// The node's settings and secrets. Only an encrypted backup has them.
@@ -139,6 +144,7 @@ impl Backups {
         let included = Included {
             place: Some(place),
             database: node.database.clone(),
+            databases: node.databases.clone(),
             directories: node.directories.clone(),
             redis: Some(node.redis.clone()),
             settings: Some(node.reloader.loaded()),
@@ -204,6 +210,7 @@ impl Backups {
         let Included {
             place,
             database,
+            databases,
             directories,
             redis,
             settings,
@@ -224,6 +231,7 @@ impl Backups {
             },
             replica,
             database,
+            databases,
             shared_files,
             mirror,
             records,
@@ -488,8 +496,9 @@ impl Backups {
         let this = Arc::clone(self);
         let local = Arc::clone(local);
         let redis = self.snapshot().await;
+        let further = FurtherDumps::take(&self.databases).await;
         let storing = spawn_blocking(move || {
-            let contents = this.contents(rows, redis)?;
+            let contents = this.contents(rows, redis)?.with_databases(further);
             local.store(contents, position, |taken| this.note_begun(taken))
         });
         Ok(storing.await.map_err(io::Error::from)??)

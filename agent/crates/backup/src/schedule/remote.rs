@@ -171,9 +171,10 @@ impl Backups {
         let name = backup_name(&self.about.node, taken);
         let (rows, position) = self.rows().await?;
         let redis = self.snapshot().await;
+        let further = super::FurtherDumps::take(&self.databases).await;
         let summary = Summary::new(id, position, taken).following(&look.catalog);
         let config = &place.access.config;
-        let contents = move || this.contents(rows, redis);
+        let contents = move || Ok(this.contents(rows, redis)?.with_databases(further));
         let repository = repository(&look.entry);
         let summary = repository
             .upload(summary, config.continuous, contents)

@@ -18,7 +18,14 @@ const ORIGIN: &str = "origin.json";
 const PROMOTED: &str = "promoted";
 const KEYS: &str = "keys.json";
 /// The tables without whose changes a promoted site would work differently from the one that it replaces.
-const COMPARED_TABLES: [&str; 5] = ["jobs", "services", "routes", "sinks", "collections"];
+const COMPARED_TABLES: [&str; 6] = [
+    "jobs",
+    "services",
+    "routes",
+    "sinks",
+    "collections",
+    "databases",
+];
 
 #[derive(Clone, Debug)]
 pub struct StandbyFiles(PathBuf);

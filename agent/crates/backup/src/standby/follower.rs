@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use basic_agent_config::{Settings, VERSION_FILE_NAME};
 use basic_directories::{Directories, Mirror, ReplayedFiles, Selection};
 use basic_os::atomic;
-use basic_primary::{LogCursor, Replay};
 use jiff::Timestamp;
 use rustix::process::{Signal, getpid, kill_process};
 use tokio::sync::{mpsc, watch};
@@ -16,12 +15,13 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::files::{Origin, StandbyFiles};
+use super::replica::{Download, FurtherReplica, Replica};
 use super::watchdog::watched;
 use super::{Progress, Promotion, Refusal};
 use crate::console::Unwatched;
-use crate::continuous::{Fetched, IDLE_INTERVAL, Location, Position, Run, Storage};
+use crate::continuous::{IDLE_INTERVAL, Location, Storage};
 use crate::mirror::{Archive, Follow};
-use crate::restore::{Failure, Recovery, begin_replay, require_space};
+use crate::restore::{Failure, Recovery, require_space};
 use crate::storage;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -51,6 +51,7 @@ pub(super) struct Follower {
     /// When the code is next compared with the storage.
     code_due: Instant,
     replica: Option<Replica>,
+    further: Vec<FurtherReplica>,
     listed_chains: Instant,
     refreshed: Option<Instant>,
     listed_versions: Instant,
@@ -60,12 +61,6 @@ pub(super) struct Follower {
     downloaded: Option<Timestamp>,
     /// When the storage last had something new.
     changed: Instant,
-}
-
-struct Replica {
-    replay: Replay,
-    position: Position,
-    end: LogCursor,
 }
 
 impl Follower {
@@ -80,6 +75,7 @@ impl Follower {
         Self {
             files,
             origin,
+            further: FurtherReplica::all(&settings),
             settings,
             progress,
             storage: None,
@@ -143,7 +139,7 @@ impl Follower {
 
     /// Applies what is new in the storage, and reports the result. Returns whether there was anything.
     async fn step(&mut self, lists_chains: bool) -> Result<bool, Failure> {
-        let outcome = self.catch_up(lists_chains).await;
+        let outcome = self.catch_up_all(lists_chains).await;
         let error = match &outcome {
             Ok(_) => self.unwritten_files(),
             Err(failure) => Some(failure.to_string()),
@@ -151,7 +147,7 @@ impl Follower {
         if outcome.is_err() {
             self.storage = None;
         }
-        let has_replica = self.replica.is_some();
+        let moment = self.moment();
         self.progress.send_modify(|progress| {
             if error.is_some() && error != progress.error {
                 warn!(error, "this standby site cannot follow the backup");
@@ -159,7 +155,7 @@ impl Follower {
             progress.error = error;
             progress.is_copying = false;
             progress.has_all_stored = matches!(outcome, Ok(false));
-            progress.moment = progress.moment.filter(|_| has_replica);
+            progress.moment = moment;
         });
         outcome
     }
@@ -186,64 +182,46 @@ impl Follower {
             progress.has_all_stored = false;
             progress.is_copying = run.has_base();
         });
-        let scratch = self.files.path().to_owned();
-        // The old replica stays until a new base copy is replayed, and no failure of the storage harms it.
-        let mut new = None;
-        let mut log = tempfile::tempfile_in(&scratch)?;
-        let sink: &mut dyn io::Write = if run.has_base() {
-            let replay = new.insert(begin_replay(&self.settings, &scratch).await?);
-            replay.require_fit(run.end()).map_err(Failure::Unfit)?;
-            replay
-        } else {
-            &mut log
-        };
-        let download = storage.fetch_run(&run, sink, &scratch, |_| {});
-        let Fetched {
-            moment,
-            files,
-            omitted,
-            ..
-        } = match watched(&storage, download).await? {
-            Ok(fetched) => fetched,
-            Err(error) => {
-                return Err(match &mut new {
-                    Some(replay) => Failure::of_download(error, replay).await,
-                    None => error.into(),
-                });
-            }
-        };
-        let files = match files {
+        let mut download = Download::of(&run, &storage, &self.settings, self.files.path()).await?;
+        let omitted = std::mem::take(&mut download.omitted);
+        let files = match download.files.take() {
             Some(raw) => self.download_files(&storage, raw).await?,
             None => None,
         };
-        let mut replay = match new.or_else(|| Some(self.replica.take()?.replay)) {
-            Some(replay) => replay,
-            None => return Err(io::Error::other("the log has no base copy").into()),
-        };
-        log.rewind()?;
-        io::copy(&mut log, &mut replay)?;
-        replay.advance(run.end()).await.map_err(Failure::Replay)?;
-        self.replica = None;
+        let replica = download.apply(&run, &mut self.replica).await?;
         if let Some(((selection, stream), mirror)) = files.zip(self.mirror.as_mut()) {
             mirror.apply(selection, BufReader::new(stream))?;
         }
-        self.finish_run(&run, replay);
-        self.progress.send_modify(|progress| {
-            progress.moment = Some(moment);
-            progress.omitted = omitted;
-        });
+        self.replica = Some(replica);
+        self.progress
+            .send_modify(|progress| progress.omitted = omitted);
         Ok(true)
     }
 
-    fn finish_run(&mut self, run: &Run, replay: Replay) {
-        if run.has_base() {
-            info!("this standby site has replayed a base copy");
+    /// Like [`Self::catch_up`], with the further databases. The failure of one log delays no other.
+    async fn catch_up_all(&mut self, lists_chains: bool) -> Result<bool, Failure> {
+        let mut outcome = self.catch_up(lists_chains).await;
+        // The storage would fail for them too, and delay a promotion.
+        if matches!(outcome, Err(Failure::Storage(storage::Error::Storage(_)))) {
+            return outcome;
         }
-        self.replica = Some(Replica {
-            replay,
-            position: run.position(),
-            end: run.end().clone(),
-        });
+        let storage = self.storage()?;
+        for further in &mut self.further {
+            let own = further
+                .catch_up(&storage, lists_chains, self.files.path())
+                .await;
+            outcome = outcome.and_then(|has_news| Ok(own? || has_news));
+        }
+        outcome
+    }
+
+    /// The time up to which every database is applied.
+    fn moment(&self) -> Option<Timestamp> {
+        let further = self.further.iter().map(|further| &further.replica);
+        let moments = further
+            .chain([&self.replica])
+            .map(|replica| Some(replica.as_ref()?.moment));
+        moments.min().flatten()
     }
 
     /// Downloads the contents that the directories lack.
@@ -367,6 +345,16 @@ impl Follower {
         if self.replica.is_none() {
             return Err(failed("this site has no data yet"));
         }
+        let lacking = self
+            .further
+            .iter()
+            .filter(|further| further.replica.is_none());
+        let lacking = Vec::from_iter(
+            lacking.map(|further| format!("the database {}, which starts empty", further.name)),
+        );
+        if let Some(what) = lacking.first() {
+            unless_forced(format!("this site has no data yet of {what}"))?;
+        }
         let began = Instant::now();
         while !force && self.changed.elapsed() < SILENCE {
             sleep(POLL_INTERVAL).await;
@@ -402,7 +390,7 @@ impl Follower {
             .ok_or_else(|| failed("this site has no data yet"))?;
         self.install(replica).await.map_err(failed)?;
         self.progress.send_modify(|it| {
-            it.omitted.extend(missed);
+            it.omitted.extend(missed.into_iter().chain(lacking));
             it.ended_cleanly = ended_cleanly;
         });
         Ok(())
@@ -414,6 +402,17 @@ impl Follower {
             .complete(&replica.end)
             .await
             .map_err(Failure::Replay)?;
+        let mut further = Vec::from_iter(
+            self.further
+                .iter_mut()
+                .filter_map(|further| further.replica.take()),
+        );
+        for own in &mut further {
+            own.replay
+                .complete(&own.end)
+                .await
+                .map_err(Failure::Replay)?;
+        }
         let mut databases = replay.sqlite_files();
         let main = databases.remove("");
         let mut files = None;
@@ -428,6 +427,9 @@ impl Follower {
         remainder.keep_data(main.as_deref(), files.as_ref())?;
         if replay.has_server() {
             replay.install().await.map_err(Failure::Replay)?;
+        }
+        for own in &mut further {
+            own.replay.install().await.map_err(Failure::Replay)?;
         }
         let data_dir = &self.settings.node.data_dir;
         self.files

@@ -5,10 +5,12 @@
 //!
 //! - `files`: what the site keeps in the data directory.
 //! - `follower`: downloads and applies the backup, and carries out the promotion.
+//! - `replica`: the log of one database server, as far as it is applied.
 //! - `watchdog`: gives up on a storage that hangs.
 
 mod files;
 mod follower;
+mod replica;
 mod watchdog;
 
 use std::path::Path;
@@ -174,7 +176,7 @@ impl Progress {
         };
         let outdated = self.is_outdated.then(|| {
             Finding::warning(Kind::StandbySiteOutdated, "this standby site has outdated settings")
-                .cause("the other site has added or removed a job, a service, a directory, a route, a sink or a collection, or has changed a site of its web server")
+                .cause("the other site has added or removed a job, a service, a database, a directory, a route, a sink or a collection, or has changed a site of its web server")
                 .next("stop this agent, and repeat `basic-agent init --recover --follow` with --force")
         });
         let unreadable = self.refresh_error.as_ref().filter(|_| self.error.is_none());

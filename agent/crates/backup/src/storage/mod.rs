@@ -78,7 +78,11 @@ pub enum Error {
 
 /// An open [`Location`].
 #[derive(Clone, Debug)]
-pub struct Storage(Store);
+pub struct Storage {
+    store: Store,
+    /// What precedes the name of each object: nothing, or the folder of a further database's log.
+    scope: String,
+}
 
 /// What a listing says about an object.
 pub(crate) struct Object {
@@ -101,24 +105,41 @@ impl Storage {
     pub fn open(location: &Location, config: &OffsiteConfig) -> Result<Self> {
         let read =
             |key: &PathBuf| read_backup_secret(key).map_err(|it| Error::File(key.clone(), it));
-        Ok(Self(match location {
+        let store = match location {
             Location::Bucket(url) => Store::Bucket(Repository::open(config, url)?),
             Location::Directory(path) => {
                 let secret = config.key_file.as_ref().map(read).transpose()?;
                 Store::Directory(Arc::new(Directory::open(path.clone(), secret.as_deref())?))
             }
-        }))
+        };
+        Ok(Self {
+            store,
+            scope: String::new(),
+        })
+    }
+
+    /// The part that holds the log of the named further database, in the same layout. Without a name, it is the whole.
+    pub(crate) fn of_database(&self, name: Option<&str>) -> Self {
+        Self {
+            store: self.store.clone(),
+            scope: name.map_or_else(String::new, |name| format!("databases/{name}/")),
+        }
+    }
+
+    fn scoped(&self, name: &str) -> String {
+        format!("{}{name}", self.scope)
     }
 
     pub(crate) fn bucket(&self) -> Option<&Repository> {
-        match &self.0 {
+        match &self.store {
             Store::Bucket(repository) => Some(repository),
             Store::Directory(_) => None,
         }
     }
 
     pub(crate) async fn list(&self, folder: String) -> Result<Vec<String>> {
-        match &self.0 {
+        let folder = self.scoped(&folder);
+        match &self.store {
             Store::Bucket(repository) => Ok(repository.list(&folder).await?.into_keys().collect()),
             Store::Directory(it) => blocking(it, move |it| Ok(it.list(&folder)?)).await,
         }
@@ -126,8 +147,8 @@ impl Storage {
 
     /// Like [`Self::list`], and never without an object that [`Self::put_announced`] has stored.
     pub(crate) async fn list_with_announced(&self, folder: &str) -> Result<Vec<String>> {
-        match &self.0 {
-            Store::Bucket(repository) => repository.list_with_announced(folder).await,
+        match &self.store {
+            Store::Bucket(repository) => repository.list_with_announced(&self.scoped(folder)).await,
             Store::Directory(_) => self.list(folder.to_owned()).await,
         }
     }
@@ -139,23 +160,26 @@ impl Storage {
         name: &str,
         content: Vec<u8>,
     ) -> Result<()> {
-        if let Store::Bucket(repository) = &self.0 {
-            repository.announce(folder, name).await?;
+        if let Store::Bucket(repository) = &self.store {
+            repository.announce(&self.scoped(folder), name).await?;
         }
         self.put(format!("{folder}/{name}"), content).await
     }
 
     /// Like [`Self::list`], with only the names that sort after `name`.
     pub(crate) async fn list_after(&self, folder: String, name: String) -> Result<Vec<String>> {
-        let mut names = match &self.0 {
-            Store::Bucket(repository) => repository.list_after(&folder, &name).await?,
+        let mut names = match &self.store {
+            Store::Bucket(repository) => {
+                repository.list_after(&self.scoped(&folder), &name).await?
+            }
             Store::Directory(_) => self.list(folder).await?,
         };
         names.retain(|it| *it > name);
         Ok(names)
     }
 
-    pub(crate) async fn objects(&self, folder: &'static str) -> Result<BTreeMap<String, Object>> {
+    pub(crate) async fn objects(&self, folder: &str) -> Result<BTreeMap<String, Object>> {
+        let folder = self.scoped(folder);
         let describe = |(name, meta): (String, object_store::ObjectMeta)| {
             let object = Object {
                 size: meta.size,
@@ -163,15 +187,15 @@ impl Storage {
             };
             (name, object)
         };
-        match &self.0 {
-            Store::Bucket(it) => Ok(it.list(folder).await?.into_iter().map(describe).collect()),
-            Store::Directory(it) => blocking(it, move |it| Ok(it.objects(folder)?)).await,
+        match &self.store {
+            Store::Bucket(it) => Ok(it.list(&folder).await?.into_iter().map(describe).collect()),
+            Store::Directory(it) => blocking(it, move |it| Ok(it.objects(&folder)?)).await,
         }
     }
 
     /// `None` for a directory without a key.
     async fn keys(&self) -> Result<Option<Keys>> {
-        match &self.0 {
+        match &self.store {
             Store::Bucket(repository) => Ok(Some(repository.keys().await?.clone())),
             Store::Directory(directory) => Ok(directory.keys.clone()),
         }
@@ -179,7 +203,8 @@ impl Storage {
 
     /// Like [`Self::get`], without decrypting.
     async fn read(&self, name: String) -> Result<Vec<u8>> {
-        match &self.0 {
+        let name = self.scoped(&name);
+        match &self.store {
             Store::Bucket(repository) => repository.read(&name).await,
             Store::Directory(it) => blocking(it, move |it| it.read(&name)).await,
         }
@@ -187,28 +212,32 @@ impl Storage {
 
     /// Like [`Self::put`], without encrypting.
     async fn write(&self, name: String, object: Vec<u8>) -> Result<()> {
-        match &self.0 {
+        let name = self.scoped(&name);
+        match &self.store {
             Store::Bucket(repository) => repository.put_sealed(&name, object).await,
             Store::Directory(it) => blocking(it, move |it| Ok(it.write(&name, &object)?)).await,
         }
     }
 
     pub(crate) async fn get(&self, name: String) -> Result<Vec<u8>> {
-        match &self.0 {
+        let name = self.scoped(&name);
+        match &self.store {
             Store::Bucket(repository) => repository.get(&name).await,
             Store::Directory(it) => blocking(it, move |it| it.get(name)).await,
         }
     }
 
     pub(crate) async fn put(&self, name: String, content: Vec<u8>) -> Result<()> {
-        match &self.0 {
+        let name = self.scoped(&name);
+        match &self.store {
             Store::Bucket(repository) => repository.put(&name, &content).await,
             Store::Directory(it) => blocking(it, move |it| Ok(it.put(&name, &content)?)).await,
         }
     }
 
     pub(crate) async fn delete(&self, name: String) -> Result<()> {
-        match &self.0 {
+        let name = self.scoped(&name);
+        match &self.store {
             Store::Bucket(repository) => repository.delete(&name).await,
             Store::Directory(it) => blocking(it, move |it| Ok(it.delete(&name)?)).await,
         }
@@ -222,8 +251,8 @@ impl Storage {
 
     /// Removes a folder whose objects are deleted. In a directory, a crash may have left a temporary file there.
     pub(crate) async fn delete_folder(&self, folder: &str) {
-        if let Store::Directory(directory) = &self.0 {
-            let folder = folder.to_owned();
+        if let Store::Directory(directory) = &self.store {
+            let folder = self.scoped(folder);
             let _ = blocking(directory, move |it| Ok(it.delete_folder(&folder)?)).await;
         }
     }
@@ -231,7 +260,10 @@ impl Storage {
 
 impl From<Repository> for Storage {
     fn from(repository: Repository) -> Self {
-        Self(Store::Bucket(repository))
+        Self {
+            store: Store::Bucket(repository),
+            scope: String::new(),
+        }
     }
 }
 
@@ -250,6 +282,22 @@ pub(crate) mod tests {
     use tempfile::TempDir;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_further_databases_log_is_apart_from_the_first_ones() {
+        let (_directory, whole) = storage("k");
+        let further = whole.of_database(Some("ai"));
+        whole.put_announced("chains", "1", vec![1]).await.unwrap();
+        further.put_announced("chains", "2", vec![2]).await.unwrap();
+        assert_eq!(whole.list_with_announced("chains").await.unwrap(), ["1"]);
+        assert_eq!(further.list_with_announced("chains").await.unwrap(), ["2"]);
+        further
+            .delete_all("chains", vec!["1".into()])
+            .await
+            .unwrap();
+        assert_eq!(whole.get("chains/1".into()).await.unwrap(), [1]);
+        assert_eq!(further.get("chains/2".into()).await.unwrap(), [2]);
+    }
 
     /// A backup directory that holds its own key file.
     pub(crate) fn storage(key: &str) -> (TempDir, Storage) {

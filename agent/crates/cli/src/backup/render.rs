@@ -29,6 +29,9 @@ pub(super) fn line(survey: &Survey, file: &str) -> String {
     } = survey.totals;
     let seal = if survey.encrypted { ", encrypted" } else { "" };
     let redis = if survey.redis { ", Redis" } else { "" };
+    let further = survey.notes.databases.iter();
+    let further =
+        String::from_iter(further.map(|name| format!(", the database {}", Printable::plain(name))));
     let rows = match (survey.database, survey.directories) {
         (true, true) => ", the database and the directories",
         (true, false) => " and the database",
@@ -36,7 +39,7 @@ pub(super) fn line(survey: &Survey, file: &str) -> String {
         (false, false) => "",
     };
     format!(
-        "{}: {writes} writes ({deletions} deletions){redis}{rows} of cluster {} as of {}, read from {}; {}{seal}",
+        "{}: {writes} writes ({deletions} deletions){redis}{further}{rows} of cluster {} as of {}, read from {}; {}{seal}",
         Printable::plain(file),
         Printable::plain(&survey.manifest.cluster),
         moment(survey.totals.ended_ms),
@@ -63,6 +66,7 @@ pub(super) fn json(survey: &Survey, file: &str) -> String {
         "passes": survey.totals.passes,
         "encrypted": survey.encrypted,
         "database": survey.database,
+        "databases": survey.notes.databases,
         "directories": survey.directories,
         "redis": survey.redis,
         "omitted": survey.notes.omitted,
@@ -182,6 +186,9 @@ pub(super) fn print_report(
             if let Some(database) = &report.database {
                 body["tables"] = json!(database.tables.len());
                 body["saved"] = json!(database.saved);
+            }
+            if !report.databases.is_empty() {
+                body["databases"] = json!(report.databases);
             }
             if let Some(files) = &report.files {
                 body["directories"] = json!(files);

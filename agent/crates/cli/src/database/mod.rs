@@ -27,7 +27,7 @@ use basic_agent_backup::DATABASE_TIMEOUT;
 use basic_agent_compose::Compose;
 use basic_agent_compose::server::Server;
 use basic_agent_config::durations::parse_duration;
-use basic_agent_config::{Config, Environment, Loaded, Sources};
+use basic_agent_config::{Config, Environment, Loaded, Settings, Sources};
 use basic_agent_setup::systemd::service;
 use basic_agent_wiring::database::settings;
 use basic_agent_wiring::primary;
@@ -38,6 +38,9 @@ use basic_agent_wiring::primary;
 pub(super) struct Database {
     #[command(subcommand)]
     action: Action,
+    /// The server of [databases.NAME] to act on, in place of that of [database].
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
     /// The reason for a change, for the audit log.
     #[arg(long, value_name = "TEXT")]
     why: Option<String>,
@@ -163,11 +166,13 @@ impl Database {
         environment: Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
+        self.check_name()?;
         if let Action::Shell { arguments } = &self.action {
             // A file that this account cannot reach gives an error, rather than the defaults.
             let installed = Some(PathBuf::from(service::CONFIG))
                 .filter(|file| file.try_exists().unwrap_or(true));
-            return shell(&self.load(environment, installed)?.config, arguments);
+            let settings = self.select(&self.load(environment, installed)?)?;
+            return shell(&settings, arguments);
         }
         let client = Client::new(self.client.api(&environment)?).with_timeout(DATABASE_TIMEOUT);
         let online = block_on(self.online(&client, output));
@@ -182,11 +187,11 @@ impl Database {
             return online;
         }
         let loaded = self.load(environment, None)?;
-        let node = loaded.settings();
+        let node = self.select(&loaded)?;
         let compose = Compose::of(&node).filter(|_| matches!(self.action, Action::Uninstall));
         let Some(compose) = compose else {
-            self.offline(&loaded.config, online, output)?;
-            if matches!(self.action, Action::Uninstall) {
+            self.offline(&node, online, output)?;
+            if matches!(self.action, Action::Uninstall) && self.name.is_none() {
                 crate::uninstall::name_what_is_left(&loaded, output);
             }
             return Ok(());
@@ -203,6 +208,35 @@ impl Database {
         output.line(&format!(
             "the project no longer needs the agent; run `compose up -d` in {directory}"
         ))
+    }
+
+    /// Refuses `--name` for an action that it would not affect.
+    fn check_name(&self) -> Result<(), CliError> {
+        let cause = match self.action {
+            _ if self.name.is_none() => return Ok(()),
+            Action::Pause { .. } | Action::Resume => "a pause applies to all servers",
+            Action::Writer { check: true, .. } => "--check is about the cluster's writer",
+            Action::Conflicts { .. } | Action::Schema(_) | Action::Repair { .. } => {
+                "that command is for topology per-node"
+            }
+            _ => return Ok(()),
+        };
+        Err(CliError::Agent(format!("{cause}; leave out --name").into()))
+    }
+
+    /// The settings in which the server of `--name` is `[database]`.
+    fn select(&self, loaded: &Loaded) -> Result<Settings, CliError> {
+        let settings = loaded.settings();
+        let Some(name) = &self.name else {
+            return Ok(settings);
+        };
+        let missing = || {
+            format!(
+                "the settings have no [databases.{}]",
+                crate::output::shown(name)
+            )
+        };
+        (settings.further_database(name)).ok_or_else(|| CliError::Agent(missing().into()))
     }
 
     /// `plan` or `uninstall` without an agent. A node without a database gives `otherwise`.
@@ -280,10 +314,12 @@ impl Database {
 
     async fn online(&self, client: &Client, output: &mut Output) -> Result<(), CliError> {
         let at = |path: &[&str]| {
+            let server = match &self.name {
+                Some(name) => Target::new("/v1/databases").segment(name),
+                None => Target::new("/v1/database"),
+            };
             path.iter()
-                .fold(Target::new("/v1/database"), |target, segment| {
-                    target.segment(segment)
-                })
+                .fold(server, |target, segment| target.segment(segment))
         };
         let (by, why) = (self.by.clone().or_else(user), self.why.clone());
         let (target, fields) = match &self.action {
@@ -301,7 +337,7 @@ impl Database {
                 return status.is_writer.then_some(()).ok_or(CliError::Attention);
             }
             Action::Writer { node, yes, .. } => {
-                let mut status: DatabaseStatus = client.get(at(&["writer"])).await?.json()?;
+                let mut status: DatabaseStatus = client.get(at(&[])).await?.json()?;
                 let mut target = at(&["writer"]);
                 // The app or the jobs may have a writer of their own. An older agent lacks the route.
                 if matches!(
@@ -424,6 +460,12 @@ impl Database {
                     why
                 }),
             ),
+            Action::Uninstall if self.name.is_some() => {
+                client.get(at(&[])).await?;
+                return Err(CliError::Agent(
+                    "the agent is running; stop it, and repeat the command".into(),
+                ));
+            }
             Action::Uninstall => (at(&["uninstall"]), json!(Attribution { by, why })),
         };
         self.print::<Outcome>(

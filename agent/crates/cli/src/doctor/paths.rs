@@ -59,7 +59,6 @@ pub(super) fn examine(loaded: &Loaded) -> Vec<Check> {
 
 fn configured(loaded: &Loaded) -> Vec<Configured> {
     let settings = loaded.settings();
-    let server = settings.database.server();
     let redis = settings.redis.as_ref();
     let mut all = Vec::new();
     let mut add = |paths: Vec<&Path>, intent, needs_parent| {
@@ -79,8 +78,12 @@ fn configured(loaded: &Loaded) -> Vec<Configured> {
 
     let mut replaced = Vec::from_iter(settings.files.values().map(|it| it.path.as_path()));
     replaced.extend(settings.database.sqlite_file());
-    replaced.extend(server.map(|it| it.data_dir.as_path()));
-    replaced.extend(server.and_then(|it| it.socket.as_deref()));
+    replaced.extend(settings.database_servers().map(|it| it.data_dir.as_path()));
+    replaced.extend(
+        settings
+            .database_servers()
+            .filter_map(|it| it.socket.as_deref()),
+    );
     replaced.extend(redis.and_then(|it| it.socket.as_deref()));
     add(replaced, Intent::Write, true);
 

@@ -224,7 +224,7 @@ impl Reader {
     }
 
     /// Reports a fault of the whole named table under one of its keys, unless it already has an invalid value.
-    fn refuse_in_table(&mut self, key: KeyId, value: &str, expected: &'static str) {
+    pub(super) fn refuse_in_table(&mut self, key: KeyId, value: &str, expected: &'static str) {
         if !self.faulty.is_empty() {
             return;
         }

@@ -108,7 +108,7 @@ self.application.run_on = RunOn::Writer;
 }
 
 /// The agent logs in at this address itself, as a local client. Other hosts use `[database] listen`.
-fn is_local_server(url: &DatabaseUrl) -> bool {
+pub(super) fn is_local_server(url: &DatabaseUrl) -> bool {
     url.parsed().endpoint().is_some_and(|endpoint| {
         endpoint.host == "localhost"
             || endpoint

@@ -11,6 +11,7 @@ pub(super) mod backup;
 mod collection;
 pub(super) mod compose;
 pub(super) mod database;
+pub(super) mod databases;
 pub(super) mod deploy;
 pub(super) mod events;
 pub(crate) mod files;
@@ -79,7 +80,8 @@ pub static KEYS: &[&dyn AnyKey] = &{
 };
 
 /// All families, in display order.
-pub(super) static FAMILIES: [&Family; 8] = [
+pub(super) static FAMILIES: [&Family; 9] = [
+    &databases::DATABASES,
     &COLLECTIONS,
     &ROUTES,
     &files::FILES,

@@ -90,3 +90,44 @@ fn only_a_relay_has_further_addresses() {
         assert!(problems.contains("10.0.0.1"), "{problems}");
     }
 }
+
+const FIRST_SERVER: &str = "[database]\nurl = \"mysql://agent@127.0.0.1:3306/shop\"\n\
+    topology = \"primary\"\ndata_dir = \"/var/lib/mysql\"\n";
+const FURTHER_SERVER: &str = "[databases.scores]\nurl = \"postgres://agent:XYZ@127.0.0.1:5432/scores\"\n\
+    data_dir = \"/var/lib/scores\"\n";
+
+#[test]
+fn a_further_server_survives_a_written_file_and_hides_its_password() {
+    let given = Given::nothing().file(format!("{FIRST_SERVER}{FURTHER_SERVER}"));
+    let loaded = given.load().unwrap();
+    let shown = format!(
+        "{loaded:?} {} {}",
+        loaded.to_toml(true),
+        loaded.to_json(false)
+    );
+    assert!(shown.contains("/var/lib/scores") && !shown.contains("XYZ"));
+    let written = Given::nothing().file(loaded.to_file()).load().unwrap();
+    assert_eq!(written.to_file(), loaded.to_file());
+    assert!(written.to_file().contains("agent:XYZ@127.0.0.1:5432"));
+}
+
+#[test]
+fn a_further_server_is_local_and_shares_nothing_with_the_first() {
+    let both = format!("{FIRST_SERVER}{FURTHER_SERVER}");
+    for (old, new, expected) in [
+        (FIRST_SERVER, "", "unless [database] has a server"),
+        (":5432", ":3306", "of its own"),
+        ("/var/lib/scores", "/var/lib/mysql/scores", "of its own"),
+        ("127.0.0.1:5432", "10.0.0.1:5432", "a loopback address"),
+        ("data_dir = \"/var/lib/scores\"", "", "data directory"),
+        (
+            "[databases.scores]",
+            "[databases.scores]\ntopology = \"shared\"",
+            "only topology",
+        ),
+    ] {
+        let problems = Given::nothing().file(both.replace(old, new)).problems();
+        assert_eq!(problems.len(), 1, "{problems:?}");
+        assert!(problems[0].contains(expected), "{problems:?}");
+    }
+}

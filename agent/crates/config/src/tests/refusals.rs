@@ -69,7 +69,7 @@ fn an_unknown_table_is_refused_with_a_suggestion() {
     file_is_refused(
         "zebra = { a = 1 }\n",
         &[
-            "agent.toml:1:1: [zebra]: unknown table; the tables are [node], [peer], [gossip], [app], [database], [redis], [api], [proxy], [replication], [sync], [backup], [scaling], [events], [log], [alerts], [traces], [deploy], [compose], [public], [collections], [routes], [files], [sinks], [services], [jobs], [alert_rules], [alert_receivers]",
+            "agent.toml:1:1: [zebra]: unknown table; the tables are [node], [peer], [gossip], [app], [database], [redis], [api], [proxy], [replication], [sync], [backup], [scaling], [events], [log], [alerts], [traces], [deploy], [compose], [public], [databases], [collections], [routes], [files], [sinks], [services], [jobs], [alert_rules], [alert_receivers]",
         ],
     );
 }
@@ -83,7 +83,7 @@ fn a_top_level_key_is_refused_with_its_table() {
     file_is_refused(
         "listen = \"127.0.0.1:1\"\n",
         &[
-            "agent.toml:1:1: listen: a key outside of any table; there are [peer] listen, [database] listen, [redis] listen, [api] listen, [proxy] listen",
+            "agent.toml:1:1: listen: a key outside of any table; there are [peer] listen, [database] listen, [redis] listen, [api] listen, [proxy] listen, [databases.NAME] listen",
         ],
     );
 }

@@ -34,6 +34,8 @@ impl Covered {
         );
         stores
             .extend((settings.database.server()).map(|it| (&*it.data_dir, "[database] data_dir")));
+        let further = settings.databases.values().filter_map(|own| own.primary());
+        stores.extend(further.map(|it| (&*it.data_dir, "[databases] data_dir")));
         stores.extend((settings.redis.iter()).map(|it| (&*it.data_dir, "[redis] data_dir")));
         stores.extend(settings.files.values().map(|it| (&*it.path, "[files]")));
         let own = [&settings.node.data_dir]

@@ -340,8 +340,7 @@ pub(crate) fn data_paths(settings: &Settings) -> Vec<PathBuf> {
     paths.extend(settings.database.sqlite_file().map(Path::to_path_buf));
     paths.extend(
         settings
-            .database
-            .server()
+            .database_servers()
             .map(|server| server.data_dir.clone()),
     );
     paths.extend(settings.redis.iter().map(|redis| redis.data_dir.clone()));

@@ -64,7 +64,9 @@ pub(super) fn cluster(
     {
         obstacles.note(version(settings, survey.version.as_deref()));
     }
-    let lacks_sizes = survey.directory_bytes.len() < settings.directories.paths.len()
+    super::servers::check(settings, &survey.servers, obstacles, output);
+    let lacks_sizes = survey.further_bytes.len() < settings.databases.len()
+        || survey.directory_bytes.len() < settings.directories.paths.len()
         || settings.database.server().is_some() && survey.database_bytes.is_none();
     if lacks_sizes {
         output.remark("warning: the cluster could not measure all of its data in time, so check the free space yourself");
@@ -97,6 +99,12 @@ pub(super) fn space(settings: &Settings, survey: &Survey, has_trial: bool) -> Re
         )?);
     } else if let Some(file) = settings.database.sqlite_file() {
         needs.push(Need::of(file, database_bytes)?);
+    }
+    for (name, further) in &settings.databases {
+        if let Some(server) = further.primary() {
+            let bytes = survey.further_bytes.get(name).copied().unwrap_or(0);
+            needs.push(Need::of(directory_of(&server.data_dir), bytes)?);
+        }
     }
     for (name, path) in &settings.directories.paths {
         let bytes = survey.directory_bytes.get(&name.to_string());

@@ -31,7 +31,8 @@ pub(crate) struct Intent {
     pub(crate) node_files: Vec<HostFile>,
     /// An app that has never run on this host has not created its directories.
     pub(crate) directories: Vec<NewDirectory>,
-    pub(crate) account: Option<AgentAccount>,
+    /// One for each database server that lacks the agent's.
+    pub(crate) accounts: Vec<AgentAccount>,
     pub(crate) crontab: Vec<CommentOut>,
     /// The units of the services and the app, each after the sockets or the timer that would start it.
     pub(crate) app_units: Vec<String>,
@@ -137,7 +138,7 @@ impl Intent {
             directories: new_directories(request, plan, node),
             access: Vec::new(),
             scripts: Vec::new(),
-            account: plan.account.clone(),
+            accounts: plan.accounts.clone(),
             crontab: crontab.collect(),
             app_units: [plan.service_units.clone(), own_units.unwrap_or_default()].concat(),
             server_units: plan.server_units.clone(),

@@ -14,6 +14,7 @@ pub(crate) mod host_differences;
 pub(crate) mod intent;
 mod scripts;
 pub(crate) mod sequence;
+pub(crate) mod servers;
 mod units;
 pub(crate) mod verify;
 mod waiting;

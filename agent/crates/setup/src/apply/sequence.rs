@@ -30,7 +30,11 @@ pub(crate) fn plan(facts: &Facts, intent: &Intent) -> Result<Sequence, Vec<Refus
     }
 
     // The project's takeover creates such an account. This step shows it in the plan, and drops it once the project runs again.
-    let account = intent.account.clone().filter(|it| it.is_created_at_start);
+    let account = intent
+        .accounts
+        .iter()
+        .filter(|it| it.is_created_at_start)
+        .cloned();
     sequence.add(
         Stage::Identity,
         account.map(Task::CreateAccount).map(Step::Task),
@@ -96,7 +100,11 @@ fn preparation(facts: &Facts, intent: &Intent) -> Vec<Step> {
     steps.extend(intent.access.iter().cloned());
     steps.extend(intent.scripts.iter().cloned());
     steps.extend(is_new_project.then_some(Step::Task(Task::SetVolumeOwners)));
-    let account = intent.account.clone().filter(|it| !it.is_created_at_start);
+    let account = intent
+        .accounts
+        .iter()
+        .filter(|it| !it.is_created_at_start)
+        .cloned();
     steps.extend(account.map(Task::CreateAccount).map(Step::Task));
     let is_first = intent.is_first;
     steps.extend(

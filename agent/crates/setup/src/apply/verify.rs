@@ -4,9 +4,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::safety::Safety;
 use basic_agent_api_types::status::Status;
 use basic_agent_backup::restore::{Purpose, Recovery};
 use basic_agent_config::{ProbeMode, Settings};
+use basic_agent_wiring::databases::advice_for;
 use basic_agent_wiring::primary;
 
 use super::waiting::Waiting;
@@ -30,6 +32,14 @@ pub(crate) fn database(
     is_first: bool,
     output: &mut dyn Operator,
 ) -> Result<(), Error> {
+    for (name, own) in settings.further_databases() {
+        database(&own, is_first, output).map_err(|error| {
+            Error::Failed(format!(
+                "the database {name}: {}",
+                advice_for(name, &error.with_causes())
+            ))
+        })?;
+    }
     let is_server = settings.database.server().is_some();
     let Some(server) = primary::settings(settings, "").filter(|_| is_server) else {
         return preflight::check_config(settings, true, output);
@@ -96,6 +106,13 @@ pub(crate) fn service(
         let error = status
             .as_ref()
             .and_then(|status| obstacle(status, goal, known, is_recovery));
+        let further = match &status {
+            Some(_) if !settings.databases.is_empty() => further_activity(
+                block_on(fetch::safety_of(settings))?.as_ref(),
+                status.as_ref(),
+            ),
+            _ => None,
+        };
         let subject = match (&status, error, goal) {
             (None, ..) => "it does not respond".to_owned(),
             (
@@ -111,6 +128,13 @@ pub(crate) fn service(
             (Some(status), None, _) if !status.ready => {
                 fine_at = Instant::now();
                 activity(status)
+            }
+            // A change of the settings must be possible while a further server is broken.
+            _ if goal != Goal::Reconfigured
+                && let Some(activity) = further =>
+            {
+                fine_at = Instant::now();
+                activity
             }
             (.., Goal::Serving { front_page_works }) => {
                 match app_trouble(&client, settings, front_page_works) {
@@ -213,9 +237,31 @@ fn activity(status: &Status) -> String {
     }
 }
 
+/// What this node's first further server that is not ready is doing. The agent's own readiness does not wait for those.
+pub(crate) fn further_activity(safety: Option<&Safety>, status: Option<&Status>) -> Option<String> {
+    let Some((safety, status)) = safety.zip(status) else {
+        return Some("it does not report on its further databases".to_owned());
+    };
+    safety.databases.iter().find_map(|(name, database)| {
+        let own = database
+            .report
+            .nodes
+            .iter()
+            .find(|node| node.node == status.own_id)?;
+        let problem = own.problems.first().map(|problem| format!(": {problem}"));
+        (own.state != basic_sql::State::Ready || !own.serving).then(|| {
+            format!(
+                "its database {name} is {}{}",
+                own.state,
+                String::from_iter(problem)
+            )
+        })
+    })
+}
+
 /// The space in use on the disks that a copy fills.
 fn used_bytes(settings: &Settings) -> u64 {
-    let server = settings.database.server().map(|it| it.data_dir.as_path());
+    let server = settings.database_servers().map(|it| it.data_dir.as_path());
     let directories = settings.directories.paths.values().map(|it| it.as_path());
     let places = directories
         .chain(server)

@@ -79,6 +79,7 @@ impl Edit {
             ("node" | "peer", _) | ("app", "advertise" | "weight") => true,
             ("api", name) => name == "listen" || name.starts_with("tls_"),
             ("database" | "redis", name) => matches!(name, "listen" | "auto_adopt"),
+            ("databases", _) => matches!(self.field(), "listen" | "auto_adopt"),
             _ => false,
         }
     }
@@ -265,11 +266,15 @@ pub fn difference(old: &DocumentMut, new: &DocumentMut) -> Vec<Edit> {
 
 /// Refuses a change of a key that cannot be changed in a running cluster.
 pub(crate) fn refuse_fixed(old: &DocumentMut, new: &DocumentMut) -> Result<()> {
-    match difference(old, new)
-        .iter()
-        .map(Edit::name)
-        .find(|it| FIXED_KEYS.contains(&it.as_str()))
-    {
+    let is_fixed = |edit: &&Edit| {
+        FIXED_KEYS.contains(&edit.name().as_str())
+            || edit.key[0] == "databases" && matches!(edit.field(), "url" | "data_dir")
+    };
+    match difference(old, new).iter().find(is_fixed).map(Edit::name) {
+        Some(name) if name.starts_with("databases.") => Err(refuse(
+            format!("{name} cannot be changed in a running cluster"),
+            "run `basic-agent uninstall` on the writer, and then `basic-agent setup`, which finds the servers that the app uses",
+        )),
         Some(name) => Err(refuse(
             format!("{name} cannot be changed in a running cluster"),
             "run `basic-agent uninstall`, and give it to `init`",

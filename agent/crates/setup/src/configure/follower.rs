@@ -241,8 +241,8 @@ fn digests(settings: BTreeMap<Key, String>) -> BTreeMap<String, String> {
             ] => {
                 digests.insert(key.join("."), digest());
             }
-            ["services", name, _] => {
-                digests.insert(format!("services.{name}"), String::new());
+            [family @ ("services" | "databases"), name, _] => {
+                digests.insert(format!("{family}.{name}"), String::new());
             }
             _ => {}
         }

@@ -130,12 +130,15 @@ pub(super) fn perform(
             let data_dir = &settings.node.data_dir;
             (work.takeover.ok_or_else(unplanned)?.write(data_dir)).map_err(about(data_dir))
         }
-        Task::Restore { previous, .. } => {
+        Task::Restore {
+            previous, further, ..
+        } => {
             let recovery = work.recovery.ok_or_else(unplanned)?;
             recover::run(
                 recovery,
                 work.node,
                 previous.as_deref(),
+                further,
                 host.input()?,
                 work.output,
             )
@@ -217,7 +220,7 @@ pub(super) fn revert(
                 ..
             },
             _,
-        ) => Ok(note_failure(release_database(file))),
+        ) => Ok(note_failure(release_database(file, None))),
         (Task::ManageData(data), Reason::Uninstall(Role::Writer)) => {
             check_redis_snapshot(data)?;
             release_data(host, data).map(done)
@@ -315,18 +318,28 @@ fn release_data(host: &mut RealHost<'_, '_>, data: &ManagedData) -> Result<()> {
         redis.socket.iter().try_for_each(|it| host.remove(it))?;
     }
     let removed = crate::public::helper::remove();
-    data.database.as_deref().map_or(Ok(()), release_database)?;
+    if let Some(configuration) = &data.database {
+        // One server's failure must not keep the others from being released.
+        let names = data
+            .further
+            .iter()
+            .map(|name| Some(name.as_str()))
+            .chain([None]);
+        let outcomes = Vec::from_iter(names.map(|name| release_database(configuration, name)));
+        outcomes.into_iter().collect::<Result<()>>()?;
+    }
     basic_agent_mirror::node::helper::remove_traces()?;
     removed
         .map_err(|error| Error::Failed(format!("cannot remove the rules of passthrough: {error}")))
 }
 
-/// Removes what the agent with this configuration file has added to the database.
-fn release_database(configuration: &Path) -> Result<()> {
+/// Removes what the agent with this configuration file has added to the database, or to the named further one.
+fn release_database(configuration: &Path, name: Option<&str>) -> Result<()> {
     let mut agent = own_program().map_err(about("/proc/self/exe".as_ref()))?;
     agent
         .args(["database", "uninstall", "--config"])
-        .arg(configuration);
+        .arg(configuration)
+        .args(name.map(|name| format!("--name={name}")));
     let failed = |error| {
         Error::Failed(format!(
             "`basic-agent database uninstall` has failed: {error}"

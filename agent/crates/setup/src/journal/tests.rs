@@ -57,14 +57,14 @@ fn plain_site() -> Site {
             HostFile::of_node(CONFIG, "[node]"),
             HostFile::of_node(Path::new(DATA_DIR).join("database.password"), "hunter2"),
         ],
-        account: Some(AgentAccount {
+        accounts: vec![AgentAccount {
             is_created_at_start: false,
             name: "basic_agent".to_owned(),
             password: "hunter2".to_owned(),
             is_postgres: true,
             client: names("psql"),
             port: 5432,
-        }),
+        }],
         service: Some(ServiceIntent {
             files,
             data: ManagedData::default(),
@@ -160,7 +160,7 @@ pub(crate) fn joining_site() -> Site {
         unit.enablement = Enablement::Disabled;
     }
     intent.is_first = false;
-    intent.account = None;
+    intent.accounts.clear();
     intent.directories = vec![NewDirectory {
         path: "/srv/shop/uploads".into(),
         owner: None,

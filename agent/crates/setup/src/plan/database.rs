@@ -40,7 +40,12 @@ pub(super) fn decide(
 fn detect(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()> {
     let used = used_servers(observed);
     let files = &observed.files;
-    if used.len() > 1 || !used.is_empty() && !files.databases.is_empty() {
+    // The others become further servers, which only topology `primary` can have.
+    let can_have_several = used.iter().all(|it| it.server.is_some())
+        && request
+            .value("database.topology")
+            .is_none_or(|topology| topology == "primary");
+    if used.len() > 1 && !can_have_several || !used.is_empty() && !files.databases.is_empty() {
         let servers = used
             .iter()
             .map(|it| format!("{} at {}", it.service, it.address));
@@ -55,7 +60,7 @@ fn detect(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()>
             Vec::from_iter(all).join(", ")
         );
         return Err(refuse(what, NAME_IT));
-    } else if let Some(used) = used.first() {
+    } else if let Some(used) = used.iter().min_by_key(|it| (it.port(), &it.address)) {
         return decide_server(plan, request, used, None, Some(observed));
     }
     // The others are replicated with their directories.
@@ -124,6 +129,27 @@ pub(super) fn used_servers(observed: &Observed) -> Vec<Used> {
     used.dedup_by(|one, other| {
         one.address == other.address || pid(one).is_some() && pid(one) == pid(other)
     });
+    used
+}
+
+/// If this host has several servers, those that a program is connected to, or that its configuration names.
+pub(super) fn local_servers(observed: &Observed) -> Vec<Used> {
+    if observed
+        .servers
+        .iter()
+        .filter(|it| it.service.is_sql())
+        .count()
+        < 2
+    {
+        return Vec::new();
+    }
+    let mut used = used_servers(observed);
+    let urls = observed.configuration.urls();
+    let named = urls.iter().filter_map(DatabaseUrl::endpoint);
+    used.extend(
+        named.map(|it| Used::of(it, &observed.servers, "the app's configuration names it")),
+    );
+    used.retain(|it| it.server.is_some());
     used
 }
 
@@ -238,19 +264,7 @@ fn decide_server(
     );
     plan.set("database", "topology", topology);
     if topology == "primary" {
-        // Only root can connect under another account.
-        let passes_accounts = match request.value("database.peer_authentication") {
-            Some(given) => given == "true",
-            None => system::is_root(),
-        };
-        if matches!(used.address, Address::Unix(_)) && !passes_accounts {
-            server.check_socket_login(observed.and_then(|it| it.account.as_ref()))?;
-        }
-        server.take_over(plan)?;
-        if passes_accounts && plan.get("database", "socket").is_some() {
-            plan.set("database", "peer_authentication", true);
-        }
-        server.note_changed_logins(plan, passes_accounts)?;
+        run_by_agent(plan, request, &mut server, used, observed)?;
     } else if topology == "per-node" {
         // Scripts and drivers assume consecutive ids, and the fenced writer makes the stride needless.
         plan.set("database", "id_stride", false);
@@ -261,7 +275,40 @@ fn decide_server(
     }
 }
 
+/// Plans topology `primary` for a server that `observed` uses.
+pub(super) fn run_by_agent(
+    plan: &mut Plan,
+    request: &Request,
+    server: &mut LocalServer,
+    used: &Used,
+    observed: Option<&Observed>,
+) -> Result<()> {
+    // Only root can connect under another account.
+    let passes_accounts = match request.value("database.peer_authentication") {
+        Some(given) => given == "true",
+        None => system::is_root(),
+    };
+    if matches!(used.address, Address::Unix(_)) && !passes_accounts {
+        server.check_socket_login(observed.and_then(|it| it.account.as_ref()))?;
+    }
+    server.take_over(plan)?;
+    if passes_accounts && plan.get(server.table(), "socket").is_some() {
+        plan.set(server.table(), "peer_authentication", true);
+    }
+    server.note_changed_logins(plan, passes_accounts)
+}
+
 impl Used {
+    /// The lowest port of its server.
+    pub(super) fn port(&self) -> Option<u16> {
+        let addresses = self.server.iter().flat_map(|server| &server.addresses);
+        let port = |address: &Address| match address {
+            Address::Ip(address) => Some(address.port()),
+            _ => None,
+        };
+        addresses.filter_map(port).min()
+    }
+
     fn at(service: Service, address: Address, servers: &[Server], why: &'static str) -> Self {
         let is_local = match &address {
             Address::Ip(address) => system::has_address(address.ip()),

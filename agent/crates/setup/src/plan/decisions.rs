@@ -34,7 +34,7 @@ pub(crate) struct Plan {
     pub(crate) installation: Installation,
     /// Who owned each directory on the lost host.
     pub(crate) owners: BTreeMap<PathBuf, String>,
-    pub(crate) account: Option<AgentAccount>,
+    pub(crate) accounts: Vec<AgentAccount>,
     pub(crate) redis: Option<LocalRedis>,
     /// The units of the database server and of Redis, which the agent runs from now on.
     pub(crate) server_units: Vec<String>,
@@ -94,7 +94,7 @@ impl Plan {
             secrets: Vec::new(),
             installation: Installation::default(),
             owners: BTreeMap::new(),
-            account: None,
+            accounts: Vec::new(),
             redis: None,
             server_units: Vec::new(),
             service_units: Vec::new(),
@@ -129,10 +129,14 @@ impl Plan {
         user.or(self.owners.get(directory)).map(String::as_str)
     }
 
+    /// `name` is that of a table, or `FAMILY.NAME`.
     pub(crate) fn table(&mut self, name: &str) -> &mut Table {
-        let item = self.settings.entry(name).or_insert_with(table);
-        item.as_table_mut()
-            .expect("the settings have only tables at the top")
+        name.split('.')
+            .fold(self.settings.as_table_mut(), |outer, part| {
+                let item = outer.entry(part).or_insert_with(table);
+                item.as_table_mut()
+                    .expect("the settings have only tables above their keys")
+            })
     }
 
     pub(crate) fn set(&mut self, table: &str, key: &str, new: impl Into<Value>) {
@@ -145,7 +149,10 @@ impl Plan {
     }
 
     pub(crate) fn get(&self, table: &str, key: &str) -> Option<&str> {
-        self.settings.get(table)?.get(key)?.as_str()
+        let mut parts = table.split('.').chain([key]);
+        parts
+            .try_fold(self.settings.as_item(), |outer, part| outer.get(part))?
+            .as_str()
     }
 
     /// Copies of the tables of a family such as `jobs`, with their names.

@@ -28,7 +28,7 @@ use super::group::Group;
 use super::launch::{self, ENVIRONMENT_FILE};
 use super::observe::Observed;
 use super::server::{LocalServer, PASSWORD_FILE};
-use super::{Error, Request, Result, compose, not_inspected, redis, refuse, units};
+use super::{Error, Request, Result, compose, databases, not_inspected, redis, refuse, units};
 
 /// A joining node takes every other table.
 const OWN_TABLES: [&str; 3] = ["node", "peer", "api"];
@@ -146,6 +146,7 @@ fn follow_app(plan: &mut Plan, request: &Request, choices: &Choices) -> Result<P
     plan.attempt(|plan| group.follow(plan, request));
     follow_directories(plan, &paths)?;
     plan.attempt(|plan| follow_database(plan, request, observed.as_ref(), &paths));
+    plan.attempt(|plan| databases::follow(plan, request, AS_CLUSTER));
     plan.attempt(|plan| redis::follow(plan, request, AS_CLUSTER));
     Ok(paths)
 }
@@ -444,7 +445,10 @@ fn follow_database(
         .filter(|_| given.is_none())
         .map(used_servers)
         .unwrap_or_default();
-    seen.retain(|it| it.service == usual.service);
+    let further = databases::ports(plan);
+    seen.retain(|it| {
+        it.service == usual.service && it.port().is_none_or(|port| !further.contains(&port))
+    });
     let used = seen.pop().unwrap_or(usual);
     plan.found(
         "database",
@@ -509,6 +513,7 @@ fn check_data_is_own(plan: &Plan, request: &Request, choices: &Choices) -> Resul
     for path in directories
         .into_iter()
         .chain(database.into_iter().chain(redis).map(PathBuf::from))
+        .chain(databases::data_dirs(plan).into_iter().map(PathBuf::from))
     {
         if is_on_network(&path)
             || choices::identity(&path).is_some_and(|own| choices.identities.contains(&own))

@@ -1,7 +1,7 @@
 //! Derives a node's settings from its running app. Nothing here changes the host until `apply` asks for it.
 //!
 //! - `observe`, `client`, `configuration`: look at the app.
-//! - `health`, `launch`, `database`, `redis`, `directories`, `recipe`: each decides its settings. `server` and `account` talk to a database server.
+//! - `health`, `launch`, `database`, `databases`, `redis`, `directories`, `recipe`: each decides its settings. `server` and `account` talk to a database server.
 //! - `group`, `crontab`: the app's workers, timers, sibling services and crontab lines.
 //! - `compose`: all of that for a Compose project.
 //! - `follow`: for `join` and `init --recover`, fits the cluster's settings to this host instead.
@@ -16,6 +16,7 @@ mod compose;
 mod configuration;
 mod crontab;
 mod database;
+mod databases;
 mod decisions;
 mod directories;
 mod follow;
@@ -220,6 +221,8 @@ fn first_node(request: &Request) -> Result<Plan> {
     if let Some((observed, group)) = observed.as_ref().zip(group) {
         let siblings = plan.attempt(|plan| group.decide(plan, request, observed));
         let siblings = siblings.unwrap_or_default();
+        let programs = Vec::from_iter([observed].into_iter().chain(&siblings));
+        databases::decide(&mut plan, request, &programs);
         plan.attempt(|plan| directories::decide(plan, request, observed, &siblings, &recipe));
         if observed.app.front.is_none() && !request.has("proxy.buffer_request_bodies") {
             plan.set("proxy", "buffer_request_bodies", true);

@@ -24,6 +24,7 @@ use super::{Error, Result, launch, listen, refuse, units};
 
 /// The name of `[database] password_file` in the data directory.
 pub(crate) const PASSWORD_FILE: &str = "database.password";
+const FIRST: &str = "database";
 const ACCOUNT: &str = "basic_agent";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
 /// Options that the agent gives the server itself.
@@ -43,6 +44,8 @@ pub(super) struct LocalServer {
     used: Address,
     /// A command that runs statements as an administrator, once one is known.
     client: Option<Vec<String>>,
+    /// Its table in the settings.
+    table: String,
 }
 
 impl LocalServer {
@@ -59,6 +62,7 @@ impl LocalServer {
             server,
             used: used.address.clone(),
             client: None,
+            table: FIRST.to_owned(),
         })
     }
 
@@ -73,6 +77,7 @@ impl LocalServer {
             server: Server::unreachable(service, process),
             used: Address::Ip(([127, 0, 0, 1], port).into()),
             client: Some(client),
+            table: FIRST.to_owned(),
         }
     }
 
@@ -88,6 +93,7 @@ impl LocalServer {
             server,
             used,
             client,
+            table: FIRST.to_owned(),
         }
         .client()
         .ok()
@@ -101,6 +107,7 @@ impl LocalServer {
             server: server.clone(),
             used: usual,
             client: None,
+            table: FIRST.to_owned(),
         };
         server.service.is_sql()
             && is_usual
@@ -115,6 +122,15 @@ impl LocalServer {
                 .iter()
                 .any(|name| configuration.selects_database(name))
         })
+    }
+
+    /// Plans its settings in this table, and not in `[database]`.
+    pub(super) fn set_table(&mut self, table: String) {
+        self.table = table;
+    }
+
+    pub(super) fn table(&self) -> &str {
+        &self.table
     }
 
     fn is_postgres(&self) -> bool {
@@ -163,6 +179,13 @@ impl LocalServer {
             );
             refuse(what, format!("give --database {}", self.url("", "NAME")))
         })
+    }
+
+    /// Like [`Self::database_of`], or else the first. The whole server is replicated either way.
+    pub(super) fn any_database_of(&mut self, configuration: &Configuration) -> Result<String> {
+        let first = self.databases()?.into_iter().min();
+        self.database_of(Some(configuration))
+            .or_else(|error| first.ok_or(error))
     }
 
     fn databases(&mut self) -> Result<Vec<String>> {
@@ -314,16 +337,16 @@ impl LocalServer {
                 "use sudo",
             ));
         };
-        plan.set_path("database", "data_dir", &data_dir)?;
+        plan.set_path(&self.table, "data_dir", &data_dir)?;
         plan.found("data", data_dir.display(), format!("{process} works in it"));
         if data_dir.join("mysqld-auto.cnf").is_present() {
             plan.note("settings made with SET PERSIST stay this host's own, and a later SET PERSIST reaches only the writer. Put those that the app needs in my.cnf on every host");
         }
         if let Some(socket) = self.socket() {
-            plan.set_path("database", "socket", socket)?;
+            plan.set_path(&self.table, "socket", socket)?;
             plan.found("socket", socket.display(), "the server listens there");
         }
-        listen::keep(plan, "database", &self.server, self.relay());
+        listen::keep(plan, &self.table, &self.server, self.relay());
         if process.name == "mariadbd" && !system::has_program("mariadb-backup") {
             plan.note("install mariadb-backup on every host; without it, copies are slow and some tables are refused");
         }
@@ -332,13 +355,14 @@ impl LocalServer {
         // A server that was started by hand has all variables of somebody's shell.
         if unit.is_some() && !variables.others.is_empty() {
             plan.note(format!(
-                "the database server does not get these variables of its unit: {}. If it needs one, put NAME=value first in [database] command",
-                variables.others.join(", ")
+                "the database server does not get these variables of its unit: {}. If it needs one, put NAME=value first in [{}] command",
+                variables.others.join(", "),
+                self.table
             ));
         }
         let words = without_own_options(words, self.is_postgres());
         let command = variables.kept.into_iter().chain(words);
-        plan.set("database", "command", Array::from_iter(command));
+        plan.set(&self.table, "command", Array::from_iter(command));
         plan.processes
             .extend(unit.is_none().then(|| process.clone()));
         plan.server_units.extend(units::of_server(&data_dir, unit));
@@ -375,9 +399,10 @@ impl LocalServer {
             .chain((2..).map(|number| format!("{ACCOUNT}_{number}")));
         let name = names.find(|name| !taken.contains(name)).unwrap_or_default();
         let password = super::account::new_password()?;
-        plan.set("database", "url", self.url(&name, database));
-        plan.keep_secret("database", "password_file", PASSWORD_FILE, password.clone())?;
-        plan.account = Some(AgentAccount {
+        plan.set(&self.table, "url", self.url(&name, database));
+        let file = format!("{}.password", self.table);
+        plan.keep_secret(&self.table, "password_file", &file, password.clone())?;
+        plan.accounts.push(AgentAccount {
             name,
             password,
             is_postgres: self.is_postgres(),

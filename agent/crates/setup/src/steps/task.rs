@@ -1,5 +1,6 @@
 //! The steps that need more than files and units, such as a database's client or the container engine.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -60,6 +61,9 @@ pub(crate) enum Task {
         lines: Vec<String>,
         /// Where this host's own database server has been set aside.
         previous: Option<PathBuf>,
+        /// The same for the further servers, by name.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        further: BTreeMap<String, PathBuf>,
         /// The configuration file, if the host's own server stays in use and gets the agent's tables.
         release: Option<PathBuf>,
     },
@@ -113,6 +117,9 @@ pub(crate) struct Project {
 pub(crate) struct ManagedData {
     /// The configuration file, if the node has a database.
     pub(crate) database: Option<PathBuf>,
+    /// The names of its further servers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) further: Vec<String>,
     pub(crate) redis: Option<RedisFiles>,
 }
 
@@ -155,6 +162,7 @@ impl ManagedData {
         });
         Self {
             database: settings.database.url().map(|_| node.file.clone()),
+            further: settings.databases.keys().cloned().collect(),
             redis,
         }
     }
@@ -168,8 +176,8 @@ impl Action for Task {
                 path.display()
             )],
             Self::CreateAccount(account) => vec![format!(
-                "create the database administrator {} for the agent",
-                account.name
+                "create the database administrator {} for the agent, on the server at port {}",
+                account.name, account.port
             )],
             Self::TryServer => {
                 vec!["run a scratch database server as a trial, before anything stops".to_owned()]

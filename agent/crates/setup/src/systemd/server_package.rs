@@ -33,9 +33,10 @@ mysql.service can start again.
 
 /// The local rules that the installed profiles lack. They admit only the data directory itself.
 pub(super) fn apparmor_rules(settings: &Settings) -> Result<Vec<HostFile>> {
-    let Some(data_dir) = mysql_data_dir(settings) else {
+    let data_dirs = mysql_data_dirs(settings);
+    if data_dirs.is_empty() {
         return Ok(Vec::new());
-    };
+    }
     let mut files = Vec::new();
     for name in PROFILES {
         let profile = Path::new(PROFILES_DIR).join(name);
@@ -44,9 +45,14 @@ pub(super) fn apparmor_rules(settings: &Settings) -> Result<Vec<HostFile>> {
             continue;
         }
         let path = Path::new(PROFILES_DIR).join("local").join(name);
-        let Some(text) = missing_rules(&read(&path)?.unwrap_or_default(), &data_dir)? else {
+        let before = read(&path)?.unwrap_or_default();
+        let mut text = String::new();
+        for data_dir in &data_dirs {
+            text.extend(missing_rules(&format!("{before}{text}"), data_dir)?);
+        }
+        if text.is_empty() {
             continue;
-        };
+        }
         let purpose = "so that AppArmor lets the server work on copies of its data";
         let mut file = HostFile {
             content: Content::Appended(text),
@@ -102,7 +108,8 @@ fn reload_of(profile: &Path) -> Vec<String> {
 /// on the data. That fails, and leaves the package half configured. Their own switch for skipping that is a file.
 pub(super) fn freeze(settings: &Settings) -> Result<Option<HostFile>> {
     let packaged = fs::canonicalize(PACKAGED_DATA_DIR).ok();
-    let is_packaged = packaged.is_some() && mysql_data_dir(settings) == packaged;
+    let is_packaged =
+        packaged.is_some_and(|packaged| mysql_data_dirs(settings).contains(&packaged));
     let is_known = is_packaged && read(START_SCRIPT)?.is_some_and(|text| text.contains(FROZEN));
     // The package's own file is a link, which may dangle.
     let is_frozen = Path::new(FROZEN).symlink_metadata().is_ok();
@@ -117,6 +124,16 @@ pub fn thaw(data_dir: &Path) -> Result<()> {
         fs::remove_file(FROZEN).map_err(about(FROZEN.as_ref()))?;
     }
     Ok(())
+}
+
+fn mysql_data_dirs(settings: &Settings) -> Vec<PathBuf> {
+    let further = settings
+        .further_databases()
+        .filter_map(|(_, own)| mysql_data_dir(&own));
+    mysql_data_dir(settings)
+        .into_iter()
+        .chain(further)
+        .collect()
 }
 
 /// `None` unless the agent runs a MySQL or MariaDB that is installed on the host.

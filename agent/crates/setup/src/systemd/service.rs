@@ -377,7 +377,11 @@ fn writable_paths(
         .chain(settings.database.sqlite_file())
         .chain(directories))
     // A copy replaces the server's directory by renaming it.
-    .chain(server.map(|it| directory_of(&it.data_dir)))
+    .chain(
+        settings
+            .database_servers()
+            .map(|it| directory_of(&it.data_dir)),
+    )
     .chain(redis.map(|it| it.data_dir.as_path()))
     .chain(working_dir.filter(|path| !names::is_shared(path)))
     .chain(settings.backup.dir.as_deref());

@@ -27,7 +27,7 @@ pub(super) struct Installed {
     /// The packages' units that the plain server needs at boot, and that `setup` installs without enabling them.
     pub(super) boot_units: Vec<String>,
     pub(super) data: ManagedData,
-    pub(super) account: Option<AgentAccount>,
+    pub(super) accounts: Vec<AgentAccount>,
     pub(super) project: Option<Project>,
     /// The programs that the agent launches by their commands: a name for each, and the command.
     pub(super) programs: Vec<(String, String)>,
@@ -44,10 +44,8 @@ impl Installed {
         let settings = &node.settings;
         let compose = Compose::of(settings);
         let in_images = Server::all(settings);
-        let database_dir = settings.database.server().map(|it| &it.data_dir);
-        let servers = database_dir
-            .into_iter()
-            .chain(settings.redis.as_ref().map(|it| &it.data_dir));
+        let database_dir = settings.database_servers().map(|it| &it.data_dir);
+        let servers = database_dir.chain(settings.redis.as_ref().map(|it| &it.data_dir));
         let servers = servers.filter(|path| !in_images.iter().any(|it| it.data_dir == **path));
         let mut data = ManagedData::of(node);
         if let Some(compose) = &compose {
@@ -66,12 +64,16 @@ impl Installed {
             std::path::absolute(&settings.node.data_dir).map_err(about(&settings.node.data_dir))?;
         let retired = retired(node, data_dir.clone(), role);
         let servers = Vec::from_iter(servers.map(|it| (it.clone(), units::packaged_for(it))));
+        let mut accounts = Vec::from_iter(account(settings, compose.as_ref())?);
+        for (_, own) in settings.further_databases() {
+            accounts.extend(account(&own, None)?);
+        }
         Ok(Self {
             boot_units: boot_units(settings, &servers),
             units: settings.units().into_iter().map(str::to_owned).collect(),
             servers,
             data,
-            account: account(settings, compose.as_ref())?,
+            accounts,
             project: compose.as_ref().map(|it| project(settings, it)),
             programs: programs(settings),
             jobs: scheduled

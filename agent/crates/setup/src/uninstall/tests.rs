@@ -29,7 +29,7 @@ fn installed(Site { mut host, intent }: Site) -> (RecordedHost, Installed) {
             .iter()
             .map(|it| ("/var/lib".into(), vec![it.clone()]))
             .collect(),
-        account: intent.account,
+        accounts: intent.accounts,
         project: intent.project,
         retired: vec![Retire {
             path: CONFIG.into(),

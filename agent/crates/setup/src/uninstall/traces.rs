@@ -65,7 +65,7 @@ pub(super) fn find(
         search.add(Stage::Preparation, Step::Retire(step));
     }
     let has_account = search.has(|it| matches!(it, Step::Task(Task::CreateAccount(_))));
-    if let Some(account) = installed.account.clone().filter(|_| !has_account) {
+    for account in installed.accounts.iter().filter(|_| !has_account).cloned() {
         search.add(Stage::Preparation, Step::Task(Task::CreateAccount(account)));
     }
     search.files()?;

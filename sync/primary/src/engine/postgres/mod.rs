@@ -530,6 +530,21 @@ impl Engine for Postgres {
             ])
     }
 
+    async fn missing_extensions(
+        &self,
+        names: &std::collections::BTreeSet<String>,
+    ) -> Result<Vec<String>> {
+        let shared = self.tool("pg_config")?.args(["--sharedir"]).run().await?;
+        let directory = Path::new(shared.trim()).join("extension");
+        let mut missing = Vec::new();
+        for name in names {
+            if !directory.join(format!("{name}.control")).try_exists()? {
+                missing.push(name.clone());
+            }
+        }
+        Ok(missing)
+    }
+
     fn shell(&self) -> Result<Tool> {
         self.relay_client("psql")
     }

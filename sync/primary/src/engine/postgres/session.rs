@@ -415,6 +415,23 @@ impl Session for Connection {
         Ok(names)
     }
 
+    async fn extensions(&self) -> Result<BTreeSet<String>> {
+        const OPEN: &str =
+            "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate";
+        let mut names = BTreeSet::new();
+        for database in self.column(OPEN).await? {
+            let client = connect(&self.engine.config, &self.host, self.port, &database).await?;
+            names.extend(
+                column(
+                    &client,
+                    "SELECT extname FROM pg_extension WHERE extname <> 'plpgsql'",
+                )
+                .await?,
+            );
+        }
+        Ok(names)
+    }
+
     async fn change(&self, sql: &str) -> Result<()> {
         let sql = format!("SET LOCAL synchronous_commit = on; {sql}");
         self.column("SET standard_conforming_strings = on").await?;

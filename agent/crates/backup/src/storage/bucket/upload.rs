@@ -156,6 +156,8 @@ impl Splitter {
             frame.attachment()
         } else if frame.has_redis() {
             frame.redis()
+        } else if let Some(index) = frame.further_database() {
+            frame.further_dump(index)
         } else {
             frame.files()
         };

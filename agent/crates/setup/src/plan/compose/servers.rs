@@ -336,7 +336,7 @@ fn plan_account_without_login(
         .map(str::to_owned)
         .to_vec();
     client.extend(command_line(&found.compose, &inner));
-    plan.account = Some(AgentAccount {
+    plan.accounts.push(AgentAccount {
         name,
         password,
         is_postgres: false,

@@ -1,0 +1,113 @@
+//! Reads `[databases.NAME]`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::database::is_local_server;
+use super::reader::Reader;
+use crate::database::{DatabaseConfig, PrimaryConfig, TopologyName};
+use crate::origin::Origin;
+use crate::problem::Problem;
+use crate::schema::databases as keys;
+use crate::value::ValueError;
+
+impl Reader {
+    /// `first` is `[database]`, whose keys for row replication the further servers never use.
+    pub(super) fn databases(&mut self, first: &DatabaseConfig) -> BTreeMap<String, DatabaseConfig> {
+        let has_first = first.primary().is_some();
+        let is_first_invalid = self.faulty.iter().any(|key| key.table == "database");
+        let read = self.tables(&keys::DATABASES, |table| {
+            let server = table.further_server(first)?;
+            if !has_first && !is_first_invalid {
+                let expected = "possible unless [database] has a server with topology \"primary\"";
+                table.refuse_in_table(keys::URL.id(), &url_of(&server), expected);
+            }
+            Some(server)
+        });
+        let mut servers = BTreeMap::<String, DatabaseConfig>::new();
+        for (name, server) in read {
+            let Some(server) = server else { continue };
+            if overlaps(first, &server) || servers.values().any(|other| overlaps(other, &server)) {
+                let expected = "a server with a port, a data_dir and a socket of its own";
+                self.problems.push(Problem {
+                    origin: Origin::Default,
+                    subject: Some(keys::DATABASES.header(&name)),
+                    fault: ValueError::Malformed {
+                        value: url_of(&server),
+                        expected,
+                    }
+                    .into(),
+                });
+            }
+            servers.insert(name, server);
+        }
+        servers
+    }
+
+    fn further_server(&mut self, first: &DatabaseConfig) -> Option<DatabaseConfig> {
+        let url = self.optional(&keys::URL);
+        let password_file = self.optional(&keys::PASSWORD_FILE);
+        let topology = self.required(&keys::TOPOLOGY);
+        let auto_adopt = self.required(&keys::AUTO_ADOPT);
+        let data_dir = self.optional(&keys::DATA_DIR);
+        let command = self.required(&keys::COMMAND);
+        let socket = self.optional(&keys::SOCKET);
+        let peer_authentication = self.required(&keys::PEER_AUTHENTICATION);
+        let listen = self.required(&keys::LISTEN).0;
+        let log_max = self.required(&keys::LOG_MAX).as_u64();
+        let (key, value, expected) = match (url, data_dir) {
+            _ if topology != TopologyName::Primary => (
+                keys::TOPOLOGY.id(),
+                String::new(),
+                "\"primary\", the only topology of a further server",
+            ),
+            (None, _) => (keys::URL.id(), String::new(), "a database URL"),
+            (Some(url), _) if !is_local_server(&url) => (
+                keys::URL.id(),
+                url.to_string(),
+                "a PostgreSQL or MySQL URL with a loopback address",
+            ),
+            (_, None) => (
+                keys::DATA_DIR.id(),
+                String::new(),
+                "the server's data directory",
+            ),
+            (Some(mut url), Some(data_dir)) => {
+                url.auto_adopt = auto_adopt;
+                url.primary = Some(Arc::new(PrimaryConfig {
+                    data_dir,
+                    command,
+                    socket,
+                    peer_authentication,
+                    listen,
+                    log_max,
+                }));
+                return Some(DatabaseConfig {
+                    url: Some(url),
+                    install_url: None,
+                    password_file,
+                    exclude: Vec::new(),
+                    ..first.clone()
+                });
+            }
+        };
+        self.refuse_in_table(key, &value, expected);
+        None
+    }
+}
+
+fn url_of(server: &DatabaseConfig) -> String {
+    String::from_iter(server.url.as_ref().map(ToString::to_string))
+}
+
+/// Whether two servers would take each other's port, data or socket.
+fn overlaps(one: &DatabaseConfig, other: &DatabaseConfig) -> bool {
+    let port = |server: &DatabaseConfig| Some(server.url.as_ref()?.parsed().endpoint()?.port);
+    let Some((own, theirs)) = one.primary().zip(other.primary()) else {
+        return false;
+    };
+    port(one) == port(other)
+        || own.data_dir.starts_with(&theirs.data_dir)
+        || theirs.data_dir.starts_with(&own.data_dir)
+        || own.socket.is_some() && own.socket == theirs.socket
+}

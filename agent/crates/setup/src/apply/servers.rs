@@ -1,0 +1,126 @@
+//! Compares this host's database servers with the cluster's, before anything is copied.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use basic_agent_config::Settings;
+use basic_agent_wiring::primary;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Obstacles, Result, refuse};
+use crate::{Operator, block_on};
+
+/// What a host needs to run a copy of one server.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Requirements {
+    /// The product and its major version.
+    pub(crate) version: Option<String>,
+    /// The PostgreSQL extensions that its databases use. `None` if the server could not be asked.
+    pub(crate) extensions: Option<BTreeSet<String>>,
+}
+
+/// The servers that are installed on the host, by their tables in the settings.
+fn installed(settings: &Settings) -> BTreeMap<String, basic_primary::Config> {
+    let is_in_image = (settings.compose.as_ref()).is_some_and(|compose| compose.database.is_some());
+    let has_first = settings.database.server().is_some() && !is_in_image;
+    let first = has_first.then(|| ("database".to_owned(), settings.clone()));
+    let further = settings
+        .further_databases()
+        .map(|(name, own)| (format!("databases.{name}"), own));
+    let server = |(table, own): (String, Settings)| Some((table, primary::settings(&own, "")?));
+    first
+        .into_iter()
+        .chain(further)
+        .filter_map(server)
+        .collect()
+}
+
+/// On a member: what each of its servers requires.
+pub(crate) async fn requirements(settings: &Settings) -> BTreeMap<String, Requirements> {
+    let mut all = BTreeMap::new();
+    for (table, server) in installed(settings) {
+        let requirements = Requirements {
+            version: basic_primary::installed_version(server.clone()).await.ok(),
+            extensions: basic_primary::used_extensions(server).await.ok(),
+        };
+        all.insert(table, requirements);
+    }
+    all
+}
+
+/// On a joining host: refuses a server that could not run a copy of the cluster's.
+pub(super) fn check(
+    settings: &Settings,
+    clusters: &BTreeMap<String, Requirements>,
+    obstacles: &mut Obstacles,
+    output: &mut dyn Operator,
+) {
+    for (table, mut server) in installed(settings) {
+        // The checks do not log in, and the password's file is not written yet.
+        server.url = server.url.with_password_file(None);
+        // An older member says nothing.
+        let Some(required) = clusters.get(&table) else {
+            continue;
+        };
+        // The first server's version is compared for images too, elsewhere.
+        if table != "database"
+            && obstacles
+                .note(check_version(&table, &server, required))
+                .is_none()
+        {
+            continue;
+        }
+        obstacles.note(check_extensions(&table, server, required, output));
+    }
+}
+
+fn check_version(
+    table: &str,
+    server: &basic_primary::Config,
+    required: &Requirements,
+) -> Result<()> {
+    let own = block_on(basic_primary::installed_version(server.clone()))?;
+    let own = own.map_err(|error| {
+        refuse(
+            format!("[{table}]: {}", error.message),
+            "install the cluster's server here",
+        )
+    })?;
+    match required.version.as_ref().filter(|theirs| **theirs != own) {
+        Some(theirs) => Err(refuse(
+            format!("this host's server for [{table}] is {own}, and the cluster's is {theirs}"),
+            "install the cluster's version here, in place of this one",
+        )),
+        None => Ok(()),
+    }
+}
+
+fn check_extensions(
+    table: &str,
+    server: basic_primary::Config,
+    required: &Requirements,
+    output: &mut dyn Operator,
+) -> Result<()> {
+    let missing = match &required.extensions {
+        Some(used) if used.is_empty() => return Ok(()),
+        Some(used) => block_on(basic_primary::missing_extensions(server, used))?
+            .map_err(|error| error.message),
+        None => Err("the cluster's server could not be asked".to_owned()),
+    };
+    match missing {
+        Ok(missing) if missing.is_empty() => Ok(()),
+        Ok(missing) => Err(refuse(
+            format!(
+                "the data of [{table}] uses PostgreSQL extensions that this host lacks, so it would fail here after a failover: {}",
+                missing.join(", ")
+            ),
+            "install their packages as on the other hosts, such as postgresql-17-pgvector for vector",
+        )),
+        Err(cause) => {
+            output.remark(&format!(
+                "warning: the extensions of [{table}] are not compared: {cause}"
+            ));
+            Ok(())
+        }
+    }
+}
