@@ -353,10 +353,10 @@ def prepare_jobfirst(machine):
         build_jobfirst(machine, version)
     give(machine, ".env", "SERVER_PORT=8080\n")
     give(machine, "jobfirst-core-config.yaml", "name: jobfirst\n")
-    type_in(machine, "mkdir old resumes")
+    type_in(machine, "mkdir old; sudo mkdir /srv/resumes")
     type_block(machine, "services.md", "useradd")
     type_block(machine, "services.md", "/srv/configs")
-    type_block(machine, "services.md", "OLD_UPLOADS", {"OLD_UPLOADS": "old", "RESUMES": "resumes"})
+    type_block(machine, "services.md", "OLD_UPLOADS", {"OLD_UPLOADS": "old", "RESUMES": "/srv/resumes"})
     type_block(machine, "services.md", "Description=Basic Server")
     type_block(machine, "services.md", "Description=JobFirst")
     machine.sh("systemctl daemon-reload")
@@ -389,6 +389,8 @@ def set_up_jobfirst(machines):
     for machine in machines:
         settings = tomllib.loads(machine.sh("cat /etc/basic-agent/basic-agent.toml"))
         assert settings["routes"] == recipe["routes"]
+        # A joining host lists the directories by name, and their order has no meaning.
+        settings["app"]["directories"].sort()
         assert settings["app"].items() >= recipe["app"].items()
         for name, service in recipe["services"].items():
             assert settings["services"][name].items() >= service.items()
