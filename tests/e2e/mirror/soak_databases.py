@@ -108,6 +108,20 @@ def test_both_servers_are_found_copied_moved_and_given_back(hosts):
 
     add(writer, "d")
     [standby] = set(left) - {writer}
+    # The writer's copy of the further server falls behind, and must not become the only one.
+    server = "/usr/lib/postgresql/17/bin/postgres"
+    postmaster = "$(head -1 /var/lib/postgresql/17/main/postmaster.pid)"
+    writer.sh(f"mv {server} /root; kill -QUIT {postmaster}")
+
+    def has_fallen_behind():
+        status = report(writer, "database --name scores status")
+        return status["writer"] == standby.name and not status["failover"]["standbys"]
+
+    wait(has_fallen_behind)
+    assert "is not in sync" in writer.sh("! basic-agent uninstall --yes 2>&1")
+    writer.sh(f"mv /root/postgres {server}")
+    assert wait_together(left) is writer
+
     standby.sh("basic-agent uninstall --yes")
     writer.sh("basic-agent uninstall --yes")
     assert marks(writer) == ["abcd"] * 2

@@ -167,3 +167,18 @@ def test_every_kind_of_backup_has_both_servers(hosts, bucket, directory):
     wait(lambda: standby_report(host)["moment"] is not None)
     assert "promoted" in host.cli("backup promote --force")
     wait(lambda: both() == [{"saved", "last"}] * 2)
+
+
+def test_a_recovery_refuses_a_newest_backup_that_lacks_a_server(hosts, directory):
+    host = hosts[0]
+    key, store = directory / "key", directory / "backups"
+    key.touch(0o600)
+    key.write_text("k" * 32)
+    hosts.configure("backup", dir=str(store), key_file=str(key))
+    host.settings[f"databases.{NAME}"]["command"] = ["/nonexistent/server"]
+    keep_uploads(hosts)
+    hosts.start(ROWS, nodes=1)
+    wait(lambda: host.get("/v1/backups").json()["files"][0])
+    host.kill()
+    host.config.unlink()
+    assert f"lacks the database {NAME}" in recover_beside(host, store, key, code=1)

@@ -356,7 +356,9 @@ def prepare_jobfirst(machine):
     type_in(machine, "mkdir old; sudo mkdir /srv/resumes")
     type_block(machine, "services.md", "useradd")
     type_block(machine, "services.md", "/srv/configs")
-    type_block(machine, "services.md", "OLD_UPLOADS", {"OLD_UPLOADS": "old", "RESUMES": "/srv/resumes"})
+    type_block(
+        machine, "services.md", "OLD_UPLOADS", {"OLD_UPLOADS": "old", "RESUMES": "/srv/resumes"}
+    )
     type_block(machine, "services.md", "Description=Basic Server")
     type_block(machine, "services.md", "Description=JobFirst")
     machine.sh("systemctl daemon-reload")

@@ -225,7 +225,13 @@ impl Cluster {
 
     /// Removes the other nodes, so that none takes over when this one stops.
     fn dissolve(&self, output: &mut Output) -> Result<(), CliError> {
-        if !self.responds || self.others.is_empty() {
+        if !self.responds {
+            return Ok(());
+        }
+        if self.standing == Standing::Writer {
+            self.require_current_databases()?;
+        }
+        if self.others.is_empty() {
             return Ok(());
         }
         for (node, _) in &self.others {
@@ -259,6 +265,26 @@ impl Cluster {
         }
         if self.standing == Standing::Writer && !wait(SETTLE_MAX, || self.has_all_data()) {
             return Err(failure("the other nodes are removed, but this one is not the writer of all data, so this host was not changed\n  next: see `basic-agent status`, and repeat the command".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Refuses while this host's copy of a further database lacks commits, which the other nodes' removal would lose.
+    fn require_current_databases(&self) -> Result<(), CliError> {
+        if self.agent.loaded.settings().databases.is_empty() {
+            return Ok(());
+        }
+        let safety: Safety = self.agent.get("/v1/safety")?;
+        for (name, status) in safety.databases {
+            let other = status.report.writer.filter(|it| *it != self.own_id);
+            if let Some(writer) = other
+                && !status.failover.standbys.contains(&self.own_id)
+            {
+                let (name, writer) = (shown(&name), shown(&writer));
+                return Err(failure(format!(
+                    "{writer} is the writer of the database {name}, and this host's copy is not in sync. Nothing was changed\n  next: see `basic-agent database --name {name} status`, and repeat the command once it is"
+                )));
+            }
         }
         Ok(())
     }

@@ -137,6 +137,7 @@ pub(crate) fn steps(recovery: &Recovery, node: &NewNode) -> Result<Vec<Step>> {
     let mut further = BTreeMap::new();
     if is_standby_site_again(recovery, &settings.node.data_dir) {
         require_new_directories_empty(node)?;
+        require_no_new_server(node)?;
     } else {
         let time = Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string();
         // The data directory would be deleted, with the log and the files that were set aside.
@@ -178,6 +179,21 @@ pub(crate) fn steps(recovery: &Recovery, node: &NewNode) -> Result<Vec<Step>> {
             .then(|| node.file.clone()),
     }));
     Ok(steps)
+}
+
+/// Only the first set-up moves a server's own data aside, and a promotion needs its directory empty.
+fn require_no_new_server(node: &NewNode) -> Result<()> {
+    let followed = crate::node::existing(&node.file)?.settings().databases;
+    let mut names = node.settings.databases.keys();
+    match names.find(|name| !followed.contains_key(*name)) {
+        Some(name) => Err(refuse(
+            format!(
+                "the other site has the database server {name}, which this site does not follow"
+            ),
+            "run `basic-agent uninstall` here, and repeat the command",
+        )),
+        None => Ok(()),
+    }
 }
 
 /// A standby site makes its directories equal to the other site's, which would delete this host's own files in a new one.

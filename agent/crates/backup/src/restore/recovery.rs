@@ -61,6 +61,8 @@ pub struct Recovery {
     mirror_node: Option<String>,
     /// The time of the wanted version, unless that is the newest.
     mirror_time: Option<Timestamp>,
+    /// Why the chosen state would lack data of a further database that another backup may have.
+    further_gap: Option<String>,
     pub(super) offsite: OffsiteConfig,
     /// A private directory with the key, the credentials, and the backup's documents, shared files and Redis.
     pub(super) scratch: TempDir,
@@ -78,7 +80,13 @@ impl Recovery {
         let scratch = tempfile::tempdir().map_err(unusable)?;
         let offsite = access(RecoveryKey::read(key)?, flags, scratch.path())?;
         let (location, named) = locate(place)?;
-        Self::choose(location, named, at, offsite, scratch, output).await
+        let recovery = Self::choose(location, named, at, offsite, scratch, output).await?;
+        match &recovery.further_gap {
+            Some(gap) => Err(unusable(format!(
+                "{gap}; choose a scheduled backup by its name, or a time with --at"
+            ))),
+            None => Ok(recovery),
+        }
     }
 
     /// Like [`Self::open`], for the newest state and with a node's own access to the storage.
@@ -116,6 +124,7 @@ impl Recovery {
             redis_taken: None,
             mirror_node: None,
             mirror_time: None,
+            further_gap: None,
             offsite,
             scratch,
         };
@@ -138,9 +147,16 @@ impl Recovery {
         let taken_by =
             taken.and_then(|it| it.checked_add(std::time::Duration::from_millis(999)).ok());
         recovery.mirror_time = at.or(taken_by.filter(|_| recovery.moment.is_none()));
-        recovery.check_further_logs(&choices).await?;
+        let further = further_databases(&choices)?;
+        recovery.check_further_logs(&further, taken).await?;
         let mut shared_files = Vec::new();
         if named.is_none() {
+            let is_missing = |name: &&String| !survey.notes.databases.contains(name);
+            if recovery.moment.is_none()
+                && let Some(name) = further.iter().find(is_missing)
+            {
+                recovery.further_gap = Some(format!("the newest backup lacks the database {name}"));
+            }
             let series = if recovery.moment.is_some() || is_continuous(&choices) {
                 Series::Writer
             } else {
@@ -168,17 +184,12 @@ impl Recovery {
     }
 
     /// Fails before any change if a further database's log lacks the wanted time. An end is clean only if all logs have one.
-    async fn check_further_logs(&mut self, choices: &Choices) -> Result<(), Error> {
-        let settings = parse(choices)?;
-        let further = settings
-            .get("databases")
-            .and_then(|all| all.as_table_like());
-        let names = Vec::from_iter(
-            further
-                .iter()
-                .flat_map(|all| all.iter())
-                .map(|(name, _)| name.to_owned()),
-        );
+    /// `taken` is when the chosen scheduled backup began.
+    async fn check_further_logs(
+        &mut self,
+        names: &[String],
+        taken: Option<Timestamp>,
+    ) -> Result<(), Error> {
         for name in names.iter().filter(|_| self.moment.is_some()) {
             let storage = self.storage()?.of_database(Some(name));
             let failed = |cause: String| unusable(format!("the database {name}: {cause}"));
@@ -194,6 +205,11 @@ impl Recovery {
                     .run_to(time)
                     .await
                     .map_err(|error| failed(error.to_string()))?;
+            } else if taken.is_some_and(|taken| !newest.follows(taken)) {
+                self.further_gap = Some(format!(
+                    "the log of the database {name} ends at {:.0}, before the newest scheduled backup",
+                    newest.time
+                ));
             }
         }
         Ok(())
@@ -469,6 +485,16 @@ impl Recovery {
 fn parse(choices: &Choices) -> Result<DocumentMut, Error> {
     // The parser's message would quote the text.
     (choices.settings.parse()).map_err(|_| unusable("the backup's settings are malformed"))
+}
+
+/// The names of the cluster's further database servers.
+fn further_databases(choices: &Choices) -> Result<Vec<String>, Error> {
+    let settings = parse(choices)?;
+    let tables = settings
+        .get("databases")
+        .and_then(|all| all.as_table_like());
+    let tables = tables.iter().flat_map(|all| all.iter());
+    Ok(tables.map(|(name, _)| name.to_owned()).collect())
 }
 
 fn is_continuous(choices: &Choices) -> bool {

@@ -38,7 +38,10 @@ pub(super) fn decide(
 }
 
 fn detect(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()> {
-    let used = used_servers(observed);
+    let mut used = used_servers(observed);
+    if used.len() > 1 {
+        used.retain(|it| !request.dismisses(it.address.to_string()));
+    }
     let files = &observed.files;
     // The others become further servers, which only topology `primary` can have.
     let can_have_several = used.iter().all(|it| it.server.is_some())
