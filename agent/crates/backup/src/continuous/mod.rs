@@ -299,12 +299,14 @@ impl Continuous {
 
     fn log_finding(&self) -> Option<Finding> {
         let newest = self.claims().newest_moment();
-        let (backup, subject) = match &self.database {
-            Some(name) => (
-                format!("the continuous backup of the database {name}"),
-                format!("continuous.{name}"),
-            ),
-            None => ("the continuous backup".to_owned(), "continuous".to_owned()),
+        let subject = match &self.database {
+            Some(name) => format!("continuous.{name}"),
+            None => "continuous".to_owned(),
+        };
+        // The dashboard translates whole sentences, so each one stands in one piece.
+        let named = |fact: &str| match &self.database {
+            Some(name) => format!("{fact} for the database {name}"),
+            None => fact.to_owned(),
         };
         let evidence = match newest {
             Some(newest) => format!("the newest restorable moment is {newest:.0}"),
@@ -316,15 +318,15 @@ impl Continuous {
         let failure = failure.filter(|(_, since)| since.elapsed() >= FAILURE_DELAY);
         let finding = match (failure, self.maintenance_failure.borrow().clone()) {
             (Some((error, _)), _) => {
-                let fact = format!("{backup} to {} failed", self.place.access.location);
+                let fact = named(&format!("the continuous backup to {} failed", self.place.access.location));
                 (Finding::error(Kind::ContinuousBackupFailed, fact).cause(error))
                     .next("remove the cause; the agent retries automatically")
             }
-            _ if is_late => Finding::warning(Kind::ContinuousBackupBehind, format!("{backup} is behind"))
+            _ if is_late => Finding::warning(Kind::ContinuousBackupBehind, named("the continuous backup is behind"))
                 .cause("the writer is taking a base copy, has slow or failing storage, or lacks [backup] continuous")
                 .next("see `basic-agent status` on the writer"),
             (None, Some(error)) => {
-                let fact = format!("{backup} cannot check, replace or delete its base copies");
+                let fact = named("the continuous backup cannot check, replace or delete its base copies");
                 (Finding::warning(Kind::BaseCopyFailed, fact).cause(error))
                     .next("remove the cause; until then the stored log grows")
             }
