@@ -88,10 +88,10 @@ def test_both_servers_are_found_copied_moved_and_given_back(hosts):
     first.sh("grep -F '[databases.scores]' /etc/basic-agent/basic-agent.toml")
 
     control = "/usr/share/postgresql/17/extension/citext.control"
-    second.sh(f"mv {control} /root")
+    second.sh(f"mv {control} /var/tmp")
     assert "that this host lacks" in second.sh(f"! {setup(second, token)} 2>&1")
     second.sh(
-        f"test ! -e /var/lib/postgresql/17/main/PG_VERSION; mv /root/citext.control {control}"
+        f"test ! -e /var/lib/postgresql/17/main/PG_VERSION; mv /var/tmp/citext.control {control}"
     )
     for host in second, third:
         set_up(host, setup(host, token))
@@ -111,7 +111,7 @@ def test_both_servers_are_found_copied_moved_and_given_back(hosts):
     # The writer's copy of the further server falls behind, and must not become the only one.
     server = "/usr/lib/postgresql/17/bin/postgres"
     postmaster = "$(head -1 /var/lib/postgresql/17/main/postmaster.pid)"
-    writer.sh(f"mv {server} /root; kill -QUIT {postmaster}")
+    writer.sh(f"mv {server} /var/tmp; kill -QUIT {postmaster}")
 
     def has_fallen_behind():
         status = report(writer, "database --name scores status")
@@ -119,7 +119,7 @@ def test_both_servers_are_found_copied_moved_and_given_back(hosts):
 
     wait(has_fallen_behind)
     assert "is not in sync" in writer.sh("! basic-agent uninstall --yes 2>&1")
-    writer.sh(f"mv /root/postgres {server}")
+    writer.sh(f"mv /var/tmp/postgres {server}")
     assert wait_together(left) is writer
 
     standby.sh("basic-agent uninstall --yes")
