@@ -5,6 +5,8 @@
     shop.py timer    a periodic run of 2 s; `cron` is the same, but takes 5 s
     shop.py migrate
 
+With LEDGER_URL, each order also gets an entry in that second database server.
+
 Every process sends the test a heartbeat twice a second. That goes by UDP to an address outside the
 cluster, so that no fault of the cluster can hide a process.
 """
@@ -20,12 +22,13 @@ from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 ROLE = sys.argv[1]
 STARTED = time.time()
 HOST = socket.gethostname()
 DATABASE = urlsplit(os.environ["DATABASE_URL"])
+LEDGER = urlsplit(os.environ["LEDGER_URL"]) if "LEDGER_URL" in os.environ else None
 UPLOADS = Path(os.environ["UPLOADS"])
 OBSERVER = ("10.0.0.254", 7000)
 # The update script replaces one file after the other, so they differ in a half-installed release.
@@ -37,8 +40,8 @@ TABLES = [
     "migrations (name VARCHAR(40))",
 ]
 # The name of the host whose database runs a statement.
-SERVER = {"postgres": "host_name()", "mysql": "@@hostname", "sqlite": f"'{HOST}'"}[DATABASE.scheme]
-pool: list[Any] = []
+SERVER = {"postgres": "host_name()", "mysql": "@@hostname", "sqlite": f"'{HOST}'"}
+pools: dict[SplitResult, list[Any]] = {url: [] for url in (DATABASE, LEDGER) if url}
 
 
 def send_heartbeat(role: str = ROLE) -> None:
@@ -54,39 +57,39 @@ def keep_sending_heartbeats() -> None:
         send_heartbeat()
 
 
-def connect() -> Any:
+def connect(url: SplitResult) -> Any:
     """Only the driver in use is imported, because a process starts for each periodic run."""
-    if DATABASE.scheme == "sqlite":
+    if url.scheme == "sqlite":
         import sqlite3
 
-        return sqlite3.connect(DATABASE.path, timeout=10, check_same_thread=False)
-    driver = __import__("psycopg2" if DATABASE.scheme == "postgres" else "pymysql")
-    login = {"user": DATABASE.username, "password": DATABASE.password, "database": "shop"}
-    return driver.connect(host=DATABASE.hostname, port=DATABASE.port, **login)
+        return sqlite3.connect(url.path, timeout=10, check_same_thread=False)
+    driver = __import__("psycopg2" if url.scheme == "postgres" else "pymysql")
+    login = {"user": url.username, "password": url.password, "database": url.path[1:]}
+    return driver.connect(host=url.hostname, port=url.port, **login)
 
 
-def working_connection() -> Any:
+def working_connection(url: SplitResult) -> Any:
     with suppress(Exception):
-        connection = pool.pop()
+        connection = pools[url].pop()
         connection.cursor().execute("SELECT 1")
         return connection
-    return connect()
+    return connect(url)
 
 
-def transaction(*statements: str) -> list[Any]:
+def transaction(*statements: str, url: SplitResult = DATABASE) -> list[Any]:
     """Returns the rows of the last statement."""
-    connection = working_connection()
+    connection = working_connection(url)
     cursor = connection.cursor()
     for statement in statements:
         cursor.execute(statement)
     rows = list(cursor.fetchall()) if cursor.description else []
     connection.commit()
-    pool.append(connection)
+    pools[url].append(connection)
     return rows
 
 
-def column(query: str) -> list[str]:
-    return [row[0] for row in transaction(query)]
+def column(query: str, url: SplitResult = DATABASE) -> list[str]:
+    return [row[0] for row in transaction(query, url=url)]
 
 
 def open_redis() -> Any:
@@ -112,11 +115,18 @@ def place(order: str, body: bytes) -> dict[str, object]:
     (UPLOADS / f"{order}.txt").write_bytes(body)
     [(position, server)] = transaction(
         f"INSERT INTO orders (id, host) VALUES ('{order}', '{HOST}')",
-        f"SELECT COUNT(*), {SERVER} FROM orders",
+        f"SELECT COUNT(*), {SERVER[DATABASE.scheme]} FROM orders",
     )
+    commits = {"position": position, "server": server}
+    if LEDGER:
+        [(commits["ledger_position"], commits["ledger_server"])] = transaction(
+            f"INSERT INTO entries VALUES ('{order}')",
+            f"SELECT COUNT(*), {SERVER[LEDGER.scheme]} FROM entries",
+            url=LEDGER,
+        )
     cache.set(f"order:{order}", order)
     cache.lpush("tasks", order)
-    return {"position": position, "server": server}
+    return commits
 
 
 def everything() -> dict[str, list[str]]:
@@ -128,7 +138,7 @@ def everything() -> dict[str, list[str]]:
         "row": ordered(),
         "key": [key.removeprefix("order:") for key in cache.keys("order:*")],
         "file": list(filter(has_file, uploaded())),
-    }
+    } | ({"entry": column("SELECT id FROM entries", LEDGER)} if LEDGER else {})
 
 
 def lose(part: str, order: str) -> None:
@@ -151,7 +161,10 @@ def route(method: str, path: list[str], body: bytes) -> tuple[int, object]:
         case "GET", ["orders", order]:
             has_row = bool(column(f"SELECT id FROM orders WHERE id = '{order}'"))
             has_key = cache.get(f"order:{order}") == order
-            return 200, {"row": has_row, "key": has_key, "file": has_file(order)}
+            parts = {"row": has_row, "key": has_key, "file": has_file(order)}
+            if LEDGER:
+                parts["entry"] = bool(column(f"SELECT 1 FROM entries WHERE id = '{order}'", LEDGER))
+            return 200, parts
         case "GET", ["dangling"]:
             return 200, sorted(set(ordered()) - uploaded())
         case "GET", ["everything"]:
@@ -212,6 +225,9 @@ def migrate() -> None:
     if not RELEASE[0].startswith("patch"):
         creations = [f"CREATE TABLE IF NOT EXISTS {table}" for table in TABLES]
         transaction(*creations, f"INSERT INTO migrations VALUES ('{RELEASE[0]}')")
+        if LEDGER:
+            entries = "entries (id VARCHAR(40) PRIMARY KEY)"
+            transaction(f"CREATE TABLE IF NOT EXISTS {entries}", url=LEDGER)
 
 
 send_heartbeat()

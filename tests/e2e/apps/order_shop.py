@@ -15,6 +15,9 @@ UPDATE = ["/usr/local/bin/update-shop"]
 MIGRATE = ["/usr/bin/python3", "/srv/shop/shop.py", "migrate"]
 # While this file exists, the update script pauses with the release half installed.
 UPDATE_GATE = "/run/hold-update"
+# The shop may keep a ledger in a second server, of the other engine. This is its database's name.
+LEDGER = "shop"
+LEDGER_ENGINES = {"postgres": "mariadb", "mariadb": "postgres"}
 
 URLS = {
     "postgres": "postgres://shop:secret@127.0.0.1:5432/shop",
@@ -74,16 +77,21 @@ FILES = {
 }
 
 
-def environment(engine: str, secret: str) -> str:
-    variables = {"DATABASE_URL": URLS[engine], "REDIS_URL": "redis://127.0.0.1:6379/0"}
-    variables |= {"UPLOADS": UPLOADS, "API_KEY": secret}
+def environment(engine: str, secret: str, has_ledger: bool = False) -> str:
+    variables = {"DATABASE_URL": URLS[engine]}
+    variables |= {"REDIS_URL": "redis://127.0.0.1:6379/0", "UPLOADS": UPLOADS, "API_KEY": secret}
+    if has_ledger:
+        variables["LEDGER_URL"] = URLS[LEDGER_ENGINES[engine]]
     return "".join(f"{name}={value}\n" for name, value in variables.items())
 
 
-def install(machine: Machine, engine: str) -> None:
+def install(machine: Machine, engine: str, has_ledger: bool = False) -> None:
     """Leaves the shop running as one plain server, with the release v0."""
-    for path, text in (FILES | {ENVIRONMENT_FILE: environment(engine, "first")}).items():
+    variables = environment(engine, "first", has_ledger)
+    for path, text in (FILES | {ENVIRONMENT_FILE: variables}).items():
         machine.write(path, text)
+    if has_ledger:
+        machine.sh(CREATE_DATABASE[LEDGER_ENGINES[engine]])
     machine.sh(f"""useradd --system shop
         install -d -o shop /var/lib/shop {UPLOADS}
         chown -R shop /srv/shop

@@ -41,11 +41,13 @@ def choose_plans(engine: str, run_on: str) -> list[Plan]:
 def test_no_round_loses_anything_or_needs_an_operator(engine: str, directory: Path) -> None:
     default = "all" if engine == "postgres" else "writer"
     run_on = "writer" if engine == "sqlite" else setting("RUN_ON", default)
+    has_ledger = engine != "sqlite" and {"1": False, "2": True}[setting("SERVERS", "1")]
     plans = choose_plans(engine, run_on)
     evidence = Path(setting("EVIDENCE", str(directory / "failed"))) / engine
     print()
-    log(f"{len(plans)} rounds on {engine} with --run-on {run_on}, seed {setting('SEED', '1')}")
-    with shop_stack(directory, engine, run_on=run_on) as stack:
+    layout = f"--run-on {run_on}" + " and a second server" * has_ledger
+    log(f"{len(plans)} rounds on {engine} with {layout}, seed {setting('SEED', '1')}")
+    with shop_stack(directory, engine, run_on=run_on, has_ledger=has_ledger) as stack:
         with closing(Checker(stack, evidence)) as checker:
             deadline = time.time() + 60 * float(setting("MINUTES", "inf"))
             for plan in plans:

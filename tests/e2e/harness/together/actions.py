@@ -32,7 +32,7 @@ class Action:
                 return cls(kind, host, f"deploy {release}", release)
             case "secret":
                 secret = f"key{number}"
-                text = order_shop.environment(host.engine, secret)
+                text = order_shop.environment(host.engine, secret, host.has_ledger)
                 return cls(kind, host, "config set agent/app.env", secret, text)
             case "setting":
                 text = f'[proxy]\nresponse_timeout = "{100 + number}s"\n'

@@ -5,7 +5,7 @@ from harness.together.hosts import Host
 from harness.together.polling import until
 from harness.together.report import Level, Report
 from harness.together.stack import Stack
-from harness.together.traffic import PARTS, Outcome, Traffic, everything
+from harness.together.traffic import Outcome, Traffic, everything, parts_of_an_order
 
 
 class DataChecks:
@@ -19,7 +19,7 @@ class DataChecks:
 
     def run(self) -> None:
         data = self._await_worker()
-        for part in PARTS:
+        for part in parts_of_an_order(self.stack.hosts[0]):
             queued = data["queued"] if part == "task" else set()
             # With SQLite, a failover can lose the last commits of a job, as the manual says.
             level = Level.NOTE if (part, self.stack.engine) == ("task", "sqlite") else None

@@ -23,15 +23,10 @@ class HistoryChecks:
         return [self.one_writer, self.votes, self.reads, self.code, self.jobs, self.errors]
 
     def one_writer(self) -> None:
-        if pair := first_fork(self.traffic.acknowledged(self.round.began)):
-            earlier, later = pair
-            fact = f"{earlier.server} and {later.server} both accepted writes"
-            if earlier.server == later.server:
-                fact = f"{later.server} has lost commits"
-            self.report.violation(
-                f"{fact}: {earlier} was order {earlier.position} on {earlier.server}, "
-                f"and afterwards {later} was order {later.position} on {later.server}"
-            )
+        writes = self.traffic.acknowledged(self.round.began)
+        self._check_no_fork("the database", writes)
+        if self.stack.has_ledger:
+            self._check_no_fork("the ledger", [write.in_ledger() for write in writes])
 
     def votes(self) -> None:
         """Only `database writer` may override a vote, and no round runs that."""
@@ -68,6 +63,18 @@ class HistoryChecks:
         if errors and self.round.plan.is_faultless:
             details = sorted({write.detail[:150] for write in errors})[:3]
             self.report.add(Level.NOTE, f"{len(errors)} writes failed without a fault: {details}")
+
+    def _check_no_fork(self, database: str, writes: list[Write]) -> None:
+        if pair := first_fork(writes):
+            earlier, later = pair
+            fact = f"{earlier.server} and {later.server} both accepted writes"
+            if earlier.server == later.server:
+                fact = f"{later.server} has lost commits"
+            self.report.violation(
+                f"in {database}, {fact}: "
+                f"{earlier} was order {earlier.position} on {earlier.server}, "
+                f"and afterwards {later} was order {later.position} on {later.server}"
+            )
 
     def _check_no_overlap(self, runs: list[Run]) -> None:
         for index, later in enumerate(runs):

@@ -23,6 +23,8 @@ MOUNTS = {"/usr/bin/basic-agent": AGENT, "/mnt/deploy": SCRIPTS / "deploy"}
 PROCESSES = {
     "agent": r"\S*basic-agent run",
     "database": r"\S*(postgres -|mariadbd|mysqld)",
+    "postgres": r"\S*postgres -",
+    "mariadb": r"\S*mariadbd",
     "redis": r"\S*redis-server",
     "nginx": r"nginx: ",
     "app": r"\S*python3 \S*shop.py web",
@@ -46,6 +48,8 @@ class Host(Machine):
     """Its disk is in memory, so a power cut keeps what was not synced."""
 
     target = "multi-user.target"
+    # Whether `install` gives the shop a second database server.
+    has_ledger = False
 
     def __init__(
         self, node: Node, engine: str, mounts: dict[str, Any] = MOUNTS, system: str | None = None
@@ -62,7 +66,7 @@ class Host(Machine):
         """Leaves the shop running as one plain server."""
         self.wait_booted()
         install_agent(self)
-        order_shop.install(self, self.engine)
+        order_shop.install(self, self.engine, self.has_ledger)
 
     def destroy(self) -> None:
         """Cuts the power. The disk stays for `boot`."""

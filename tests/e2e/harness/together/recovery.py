@@ -6,7 +6,7 @@ import time
 from harness.together.polling import until
 from harness.together.report import Level, Report, log, one_line, timestamp
 from harness.together.stack import Stack
-from harness.together.traffic import PARTS, Traffic, everything
+from harness.together.traffic import Traffic, everything, parts_of_an_order
 
 
 def check_recovery(stack: Stack, traffic: Traffic, report: Report) -> None:
@@ -33,7 +33,7 @@ def check_recovery(stack: Stack, traffic: Traffic, report: Report) -> None:
     # The command says how old its snapshot of Redis is.
     snapshot = re.search(r"Redis is as of (\S+)Z", command.text)
     newer = {it.order for it in traffic.writes if snapshot and timestamp(it.ended) >= snapshot[1]}
-    for part in PARTS:
+    for part in parts_of_an_order(host):
         if lost := (acknowledged & before[part]) - after[part]:
             level = Level.NOTE if part == "key" and lost <= newer else Level.VIOLATION
             examples = sorted(lost)[:5]

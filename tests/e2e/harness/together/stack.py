@@ -73,7 +73,19 @@ class Members:
                 found.add(f"{host.name} names the standbys {standbys}")
             elif len(self.hosts) >= 3 and safety.get("redundancy") != "automatic":
                 found.add(f"{host.name} reports the redundancy {safety.get('redundancy')}")
+            if host.has_ledger:
+                found.update(self._ledger_problems(host))
         return sorted(found)
+
+    def _ledger_problems(self, host: Host) -> Iterator[str]:
+        """The second server has the first one's writer, and as many standbys."""
+        ledger = host.api(f"/v1/databases/{order_shop.LEDGER}")
+        writers = [host.api("/v1/database").get("writer"), ledger.get("writer")]
+        if writers[0] != writers[1]:
+            yield f"{host.name} names the writers {writers}"
+        standbys = (ledger.get("failover") or {}).get("standbys", [])
+        if len(standbys) < min(2, len(self.hosts) - 1):
+            yield f"{host.name} names the ledger's standbys {standbys}"
 
     def delete_saved_copies(self) -> list[str]:
         """`status` asks for this after a join, and with SQLite after a crash. Returns the paths."""
@@ -109,6 +121,7 @@ class Stack(Members):
         self.spares = spares
         self.heartbeats = heartbeats
         self.engine = hosts[0].engine
+        self.has_ledger = hosts[0].has_ledger
         self.run_on = run_on
         self._storage = storage
         # The storage, once the cluster has a backup in it.
@@ -159,7 +172,12 @@ class Stack(Members):
 
 @contextmanager
 def plain_servers(
-    directory: Path, engine: str, hosts: int, run_on: str = "writer", spares: int = 0
+    directory: Path,
+    engine: str,
+    hosts: int,
+    run_on: str = "writer",
+    spares: int = 0,
+    has_ledger: bool = False,
 ) -> Iterator[Stack]:
     """Yields hosts that each run the shop as one plain server, for `Stack.form_cluster`."""
     require_root()
@@ -172,6 +190,8 @@ def plain_servers(
         cluster = cleanup.enter_context(Cluster(directory, network=switch))
         log(f"installing {engine} in {directory}")
         machines = [Host(node, engine) for node in cluster.add(hosts + spares)]
+        for machine in machines:
+            machine.has_ledger = has_ledger
         parallel(Host.install, machines)
         yield Stack(machines[:hosts], machines[hosts:], heartbeats, bucket, run_on)
 
@@ -185,12 +205,13 @@ def shop_stack(
     backup: bool = True,
     spares: int = 0,
     deploy: bool = True,
+    has_ledger: bool = False,
 ) -> Iterator[Stack]:
     """Yields a cluster without findings. With `deploy`, v0 is deployed, which may move the writer.
 
-    `run_on="all"` needs a database server.
+    `run_on="all"` needs a database server. So does `has_ledger`, which adds a second one.
     """
-    with plain_servers(directory, engine, hosts, run_on, spares) as stack:
+    with plain_servers(directory, engine, hosts, run_on, spares, has_ledger) as stack:
         log("forming the cluster")
         stack.form_cluster()
         if backup:

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable
 
-from apps.order_shop import TIMER_PERIOD
+from apps.order_shop import LEDGER_ENGINES, TIMER_PERIOD
 from harness.together.actions import Action
 from harness.together.hosts import secret_in
 from harness.together.plans import DEPLOYMENTS
@@ -82,7 +82,11 @@ class StateChecks:
             names = [host.name for host in hosts for _ in host.processes(kind)]
             if names != expected:
                 found.append(f"the {kind} runs on {names}, and the writer is {writer}")
-        for kind in ["redis"] if self.stack.engine == "sqlite" else ["redis", "database"]:
+        engine = self.stack.engine
+        servers = ["redis"] if engine == "sqlite" else ["redis", "database"]
+        if self.stack.has_ledger:
+            servers = ["redis", engine, LEDGER_ENGINES[engine]]
+        for kind in servers:
             found += [f"{host.name} runs no {kind}" for host in hosts if not host.processes(kind)]
         timers = self.stack.heartbeats.runs("timer")
         if not any(run.started > self.began - TIMER_PERIOD for run in timers):

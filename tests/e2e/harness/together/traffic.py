@@ -8,7 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 
 from harness.support import wait
@@ -17,6 +17,8 @@ from harness.together.report import clock, one_line
 
 # What an acknowledged order consists of.
 PARTS = ("row", "key", "file", "task")
+# The order's row in the second database server, if the shop has one.
+ENTRY = "entry"
 
 
 class Outcome(Enum):
@@ -38,6 +40,13 @@ class Write:
     # Of an acknowledged write: the host whose database took it, and its number of orders then.
     server: str = ""
     position: int = 0
+    # The same for the second database server.
+    ledger_server: str = ""
+    ledger_position: int = 0
+
+    def in_ledger(self) -> "Write":
+        """The write as the second database server has taken it."""
+        return replace(self, server=self.ledger_server, position=self.ledger_position)
 
     def __str__(self) -> str:
         result = f"{self.outcome.value} {self.detail[:100]}"
@@ -133,7 +142,11 @@ class Traffic:
             )
 
 
+def parts_of_an_order(host: Host) -> tuple[str, ...]:
+    return (*PARTS, ENTRY) if host.has_ledger else PARTS
+
+
 def everything(host: Host) -> dict[str, set[str]]:
-    """The orders that have each of `PARTS`, whose task is `queued`, and whose task came `early`."""
+    """The orders that have each part, whose task is `queued`, and whose task came `early`."""
     parts = wait(lambda: host.request("/everything").json())
     return {part: set(orders) for part, orders in parts.items()}
