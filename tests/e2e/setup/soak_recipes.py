@@ -11,25 +11,19 @@ import secrets
 import shlex
 import shutil
 import sys
-import tomllib
 from collections import Counter
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 
-from apps.applications import DATABASE_PASSWORD, Client
 from apps.django_app import MODELS, Project
-from apps.groups import start_mariadb
 from harness.cluster import hosts_of
 from harness.faults.delay import apart
 from harness.faults.primary import kill_host
-from harness.nodes import AGENT, account
-from harness.servers.bucket import Bucket
-from harness.steps.manual import OPERATOR, Page, add_operator, give, type_in
+from harness.nodes import account
 from harness.steps.recipes import (
-    CHINESE,
     OFTEN,
     PASSWORD,
     Browser,
@@ -41,10 +35,8 @@ from harness.steps.recipes import (
     verify,
     wait_job,
 )
-from harness.steps.single_server import account_request
-from harness.steps.systemd import PROXY, install_agent
 from harness.stores import Pages
-from harness.support import BINARIES, SCRIPTS, parallel, repeating, run, wait
+from harness.support import BINARIES, repeating, run, wait
 
 GITEA_SETTINGS = f"""
 RUN_USER = git
@@ -258,7 +250,7 @@ def test_basic_server(managed):
     for host in hosts:
         server = [str(BINARIES / "sample-server"), f"--database={host.db.url}"]
         follow(host, "Basic Server", user="root")
-        # These hosts have no systemd. The next test runs the units.
+        # These hosts have no systemd. mirror/soak_jobfirst.py runs the units.
         for unit, port in jobfirst_ports().items():
             [table] = [it for it in host.settings.values() if it.get("unit") == f"{unit}.service"]
             del table["unit"]
@@ -298,162 +290,3 @@ def test_basic_server(managed):
     assert first.db.column("SELECT category_id FROM resumes_backup ORDER BY 1") == [1, 1, 2, 3]
     wait_uploads(first.name, successor.name)
     verify(hosts)
-
-
-@pytest.fixture
-def mounts():
-    """Each stand-in has a path of its own, so that a shared program cannot help `--detect`."""
-    servers = {f"/opt/{name}/server": BINARIES / "sample-server" for name in jobfirst_ports()}
-    return servers | {"/mnt/deploy": SCRIPTS / "deploy", "/usr/bin/basic-agent": AGENT}
-
-
-@pytest.fixture
-def bucket(switch):
-    outside = switch.attach("outside", 254)
-    with outside:
-        bucket = Bucket(address=outside.address)
-    with closing(bucket):
-        yield bucket
-
-
-def type_block(machine, page, words, replacements=None):
-    """Types a whole shell block of a Chinese page, because some have loops and here-documents."""
-    blocks = re.findall(r"^```sh\n(.*?)^```", (CHINESE / page).read_text(), re.M | re.S)
-    [block] = [block for block in blocks if words in block]
-    for placeholder, value in (replacements or {}).items():
-        assert placeholder in block
-        block = block.replace(placeholder, value)
-    return type_in(machine, block)
-
-
-def build_jobfirst(machine, version):
-    """Packs six stand-ins, each of which puts its version into its process's environment."""
-    database = f"mysql://jobfirst:{DATABASE_PASSWORD}@127.0.0.1:3306/jobfirst"
-    for name, port in jobfirst_ports().items():
-        server = f"/opt/{name}/server --port={port} --database={database}"
-        give(machine, name, f"#!/bin/sh\necho {name} starts\nRELEASE={version} exec {server}\n")
-    type_block(machine, "deploy.md", "tar --create", {"v41": version})
-    machine.sh(f"install -D -t /opt/releases /home/{OPERATOR}/{version}.tar.gz")
-
-
-def running_version(machine):
-    """The version that all six units run."""
-    units = " ".join(jobfirst_ports())
-    files = f"$(systemctl show -P MainPID {units} | sed -n 's,.\\+,/proc/&/environ,p')"
-    versions = re.findall(r"RELEASE=(\w+)", machine.sh(f"cat {files}"))
-    assert versions == versions[:1] * len(jobfirst_ports())
-    return versions[0]
-
-
-def prepare_jobfirst(machine):
-    machine.sh(f"hostname {machine.name}")
-    add_operator(machine)
-    start_mariadb(machine, "jobfirst")
-    for version in "v43", "v42", "v41":
-        build_jobfirst(machine, version)
-    give(machine, ".env", "SERVER_PORT=8080\n")
-    give(machine, "jobfirst-core-config.yaml", "name: jobfirst\n")
-    type_in(machine, "mkdir old; sudo mkdir /srv/resumes")
-    type_block(machine, "services.md", "useradd")
-    type_block(machine, "services.md", "/srv/configs")
-    type_block(
-        machine, "services.md", "OLD_UPLOADS", {"OLD_UPLOADS": "old", "RESUMES": "/srv/resumes"}
-    )
-    type_block(machine, "services.md", "Description=Basic Server")
-    type_block(machine, "services.md", "Description=JobFirst")
-    machine.sh("systemctl daemon-reload")
-    install_agent(machine)
-
-
-def install_update_script(machine):
-    page = Page("agent/docs/zh/deploy.md")
-    script = page.example("#!/bin/sh", {"https://example.org/jobfirst": "file:///opt/releases"})
-    machine.write("/usr/local/bin/update-jobfirst", script)
-    machine.sh("chmod 755 /usr/local/bin/update-jobfirst")
-
-
-def set_up_jobfirst(machines):
-    """The pages must arrive at the recipe's units, health checks, directories and routes."""
-    first, second, third = machines
-    first.sh("runuser -u jobfirst -- touch /srv/jobfirst/company-service/uploads/logo.png")
-    type_block(first, "services.md", "enable --now")
-    for port in jobfirst_ports().values():
-        wait(Client(first, port).send, "GET", "/health")
-    assert type_block(first, "services.md", "http_code").count(" 200") == 6
-    account_request(first, 8080, "register", "ann")
-
-    printed = type_block(first, "setup.md", "init --detect", {"10.0.0.1": first.address})
-    token = re.findall(r"\bba1\S+", printed)[-1]
-    for machine in second, third:
-        type_block(machine, "setup.md", "join TOKEN --detect", {"TOKEN": token})
-    type_block(second, "setup.md", "services.unified-auth.health")
-    recipe = read_recipe("Basic Server")
-    for machine in machines:
-        settings = tomllib.loads(machine.sh("cat /etc/basic-agent/basic-agent.toml"))
-        assert settings["routes"] == recipe["routes"]
-        # A joining host lists the directories by name, and their order has no meaning.
-        settings["app"]["directories"].sort()
-        assert settings["app"].items() >= recipe["app"].items()
-        for name, service in recipe["services"].items():
-            assert settings["services"][name].items() >= service.items()
-        machine.sh("test -e /srv/jobfirst/company-service/uploads/logo.png")
-        wait(account_request, machine, PROXY, "login", "ann")
-    assert "resume-service starts" in type_in(
-        third, Page("agent/docs/zh/logs.md").example("service:")
-    )
-
-
-def release_jobfirst(machines):
-    first, second, third = machines
-
-    def versions():
-        return sorted(wait(running_version, machine) for machine in machines)
-
-    page = Page("agent/docs/zh/deploy.md")
-    install_update_script(first)
-    type_block(first, "deploy.md", "--set deploy.update")
-    type_block(first, "deploy.md", "deploy v41")
-    assert versions() == ["v42"] * 3
-    for decision, version in ("--rollback", "v42"), ("--continue", "v43"):
-        type_block(first, "deploy.md", "--pause")
-        assert versions() == ["v42", "v42", "v43"]
-        [updated] = [machine for machine in machines if running_version(machine) == "v43"]
-        type_block(first, "deploy.md", "weight n2", {"n2": updated.name})
-        type_in(third, page.mentioned(f"sudo basic-agent deploy {decision}"))
-        assert versions() == [version] * 3
-
-    give(first, "new.env", "SERVER_PORT=8080\nREDIS_DB=1\n")
-    type_block(first, "deploy.md", "--promote", {"n2": second.name})
-    for machine in machines:
-        wait(machine.sh, "grep REDIS_DB /srv/jobfirst/basic-server/.env")
-
-
-def move_to_standby_site(machines, site, bucket):
-    first = machines[0]
-    give(first, "storage.credentials", "aws_access_key_id = first\naws_secret_access_key = any\n")
-    type_block(
-        first, "backup.md", "backup setup", {"--region": f"--endpoint {bucket.url} --region"}
-    )
-    give(site, "recovery.key", first.sh(f"cat /home/{OPERATOR}/recovery.key"))
-    install_update_script(site)
-    type_block(site, "standby-site.md", "--follow", {"10.1.0.1": site.address})
-    type_block(site, "standby-site.md", "basic-agent status")
-    account_request(first, PROXY, "register", "bob")
-    for machine in reversed(machines):
-        machine.sh("systemctl stop basic-agent")
-    assert "stopped cleanly" in type_block(site, "standby-site.md", "backup promote")
-    wait(account_request, site, PROXY, "login", "bob")
-    assert wait(running_version, site) == "v43"
-    site.sh("test -e /srv/jobfirst/company-service/uploads/logo.png")
-    site.sh("grep REDIS_DB /srv/jobfirst/basic-server/.env")
-
-
-def test_jobfirst_by_the_chinese_pages(boot, bucket):
-    *machines, site = boot(4)
-    parallel(prepare_jobfirst, [*machines, site])
-    set_up_jobfirst(machines)
-    release_jobfirst(machines)
-    move_to_standby_site(machines, site, bucket)
-    type_block(site, "uninstall.md", "basic-agent uninstall")
-    wait(account_request, site, 8080, "login", "bob")
-    assert wait(running_version, site) == "v43"
