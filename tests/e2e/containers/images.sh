@@ -44,6 +44,10 @@ for name in "$@"; do
             derive : : python3 python3-psycopg2 python3-redis ca-certificates
             describe "ENV PATH=$path"
             ;;
+        sql-clients)
+            derive : : python3 python3-psycopg2 python3-pymysql
+            describe "ENV PATH=$path"
+            ;;
         redis)
             derive "$(account redis /data)" : redis-server
             describe "ENV PATH=$path" 'ENTRYPOINT ["entry"]' 'CMD ["redis-server"]' 'WORKDIR /data' 'VOLUME /data'

@@ -157,6 +157,55 @@ services:
       MARIADB_PASSWORD: ${PASSWORD}
     volumes: ["./mysql:/var/lib/mysql"]
 """
+LEDGER_APP = """
+import contextlib, http.server, json, os, signal, psycopg2, pymysql
+signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+login = {"user": "shop", "password": os.environ["PASSWORD"], "connect_timeout": 5}
+SERVERS = {
+    "mariadb": lambda: pymysql.connect(host="db", database="shop", **login),
+    "postgres": lambda: psycopg2.connect(host="scores", database="scores", **login),
+}
+def sql(server, text, *values):
+    with contextlib.closing(SERVERS[server]()) as link:
+        cursor = link.cursor()
+        cursor.execute(text, values)
+        rows = [row[0] for row in cursor] if cursor.description else None
+        link.commit()
+        return rows
+def store(name):
+    for server in SERVERS:
+        sql(server, "create table if not exists marks (name varchar(20) primary key)")
+        if name not in sql(server, "select name from marks"):
+            sql(server, "insert into marks values (%s)", name)
+def stored():
+    return {server: sql(server, "select name from marks") for server in SERVERS}
+"""
+LEDGER_FILE = """
+services:
+  web:
+    image: localhost/sql-clients
+    stop_grace_period: 10s
+    command: python3 /app.py
+    environment: {PASSWORD: "${PASSWORD}"}
+    ports: ["8080:8000"]
+    volumes: ["./app.py:/app.py:ro"]
+    depends_on: [db, scores]
+  db:
+    image: localhost/mariadb
+    stop_grace_period: 30s
+    environment:
+      MARIADB_ROOT_PASSWORD: root-${PASSWORD}
+      MARIADB_DATABASE: shop
+      MARIADB_USER: shop
+      MARIADB_PASSWORD: ${PASSWORD}
+    volumes: ["db:/var/lib/mysql"]
+  scores:
+    image: localhost/postgres
+    stop_grace_period: 10s
+    environment: {POSTGRES_USER: shop, POSTGRES_PASSWORD: "${PASSWORD}", POSTGRES_DB: scores}
+    volumes: ["scores:/var/lib/postgresql/data"]
+volumes: {db: {}, scores: {}}
+"""
 
 
 @dataclass
@@ -215,3 +264,10 @@ PROJECTS = {
         services={"web"},
     ),
 }
+# It has two database servers. A repeated POST stores nothing twice.
+LEDGER = Project(
+    ["sql-clients", "postgres", "mariadb"],
+    {"app.py": LEDGER_APP + SERVE, "compose.yaml": LEDGER_FILE},
+    servers={"db", "scores"},
+    services={"web"},
+)

@@ -221,7 +221,7 @@ impl Containers {
                 .port(self.compose.project().await?.service(&name)?),
             sockets: server.kind.sockets(),
         };
-        let serving = match (server.kind, &self.redis, &self.primary) {
+        let serving = match (server.kind, &self.redis, self.primary_of(&name)) {
             (server::Kind::Redis, Some(redis), _) => {
                 redis.serve_container(&entrance).map(|it| it.boxed())
             }
@@ -240,6 +240,14 @@ impl Containers {
             name
         });
         Ok(())
+    }
+
+    /// The database server whose clients connect to this service.
+    fn primary_of(&self, service: &str) -> Option<&Primary> {
+        match self.compose.config.further_database_of(service) {
+            Some(name) => Some(&self.supervisor.context.databases.get()?.get(name)?.primary),
+            None => self.primary.as_ref(),
+        }
     }
 
     /// Returns the process of a server's idle container. An operator's command may be starting it, and then waits for the relay.

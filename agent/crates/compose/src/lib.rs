@@ -1,6 +1,6 @@
 //! A Compose project on a node. This crate is internal to Basic Agent, and its paths may change in any release.
 //!
-//! The user's files stay as they are. An override file makes the containers of the database and of Redis idle, and
+//! The user's files stay as they are. An override file makes the containers of the databases and of Redis idle, and
 //! gives the other services no replicas where they must not run. So no command of Compose starts a second copy.
 //!
 //! - [`engine`]: the API of Docker or podman.

@@ -259,10 +259,10 @@ fn render(
     let has_app = config.app.iter().any(|app| placed.contains(app));
     let mut services = Map::new();
     for (name, service) in &project.services {
-        let is = |role: &Option<String>| role.as_ref() == Some(name);
+        let is_database = config.database_services().any(|it| it == name);
         let mut own = json!({});
-        if is(&config.database) || is(&config.redis) {
-            own = idle(service, is(&config.database));
+        if is_database || config.redis.as_ref() == Some(name) {
+            own = idle(service, is_database);
         } else if !(placed.contains(name) || has_app && !managed.contains(name)) {
             own = json!({ "scale": 0, "deploy": { "replicas": 0 } });
         }
@@ -275,8 +275,7 @@ fn render(
     // `down --volumes` spares these, from under a server that it would not stop.
     let volumes = project.volumes.iter().filter(|(key, volume)| {
         let mut servers = config
-            .database
-            .iter()
+            .database_services()
             .chain(&config.redis)
             .filter_map(|it| project.services.get(it));
         volume.others.is_empty() && servers.any(|it| it.volumes.iter().any(|it| it.source == **key))
@@ -368,6 +367,27 @@ mod tests {
         assert_eq!(writer["services"]["web"], json!({ "restart": "no" }));
         assert_eq!(writer["services"]["migrate"], json!({}));
         assert_eq!(writer["services"]["db"], standby["services"]["db"]);
+    }
+
+    #[test]
+    fn a_further_server_is_idle_like_the_first_and_changes_nothing_else() {
+        let directory = tempfile::tempdir().unwrap();
+        let compose = compose(directory.path(), AUTOMATIC_FILES[0]);
+        let document = |config: &ComposeConfig, project: &Value| {
+            let project = serde_json::from_value(project.clone()).unwrap();
+            render(config, &project, &compose.managed, &BTreeSet::new())
+        };
+        let mut project: Value = serde_json::from_str(PROJECT).unwrap();
+        let mut expected = document(&compose.config, &project);
+        expected["services"]["pg"] = expected["services"]["db"].clone();
+        expected["volumes"]["pg"] = json!({ "name": "shop_pg", "external": true });
+
+        project["services"]["pg"] = project["services"]["db"].clone();
+        project["services"]["pg"]["volumes"][0]["source"] = "pg".into();
+        project["volumes"]["pg"] = json!({ "name": "shop_pg" });
+        let mut config = compose.config.clone();
+        config.databases.insert("scores".into(), "pg".into());
+        assert_eq!(document(&config, &project), expected);
     }
 
     #[test]

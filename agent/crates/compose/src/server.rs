@@ -1,4 +1,4 @@
-//! The database or Redis of a project: its command, its port, and the place of its data.
+//! A database server or the Redis of a project: its command, its port, and the place of its data.
 //!
 //! The agent moves the data to a directory inside its volume. There a copy can replace it by a rename, and a container
 //! that is started without the override cannot run a second server on it.
@@ -132,41 +132,45 @@ impl Kind {
 }
 
 impl Server {
+    /// That of `[database]` comes first, then the further database servers, and Redis last.
     pub fn all(settings: &Settings) -> Vec<Self> {
         let Some(compose) = &settings.compose else {
             return Vec::new();
         };
-        let is_postgres = settings
-            .database
-            .url()
-            .and_then(|it| it.endpoint())
-            .is_some_and(|it| it.is_postgres);
-        let kind = if is_postgres {
+        let first = (compose.database.as_ref()).and_then(|it| Self::of_database(it, settings));
+        let further = (compose.databases.keys()).filter_map(|name| Self::further(settings, name));
+        let redis = compose.redis.as_ref().zip(settings.redis.as_ref());
+        let redis = redis.map(|(service, redis)| Self {
+            kind: Kind::Redis,
+            service: service.clone(),
+            data_dir: redis.data_dir.clone(),
+            password_file: (redis.password_file.clone())
+                .filter(|it| it.starts_with(&settings.node.data_dir)),
+        });
+        first.into_iter().chain(further).chain(redis).collect()
+    }
+
+    /// `settings` are those in which the service's server is `[database]`.
+    fn of_database(service: &str, settings: &Settings) -> Option<Self> {
+        let endpoint = settings.database.url().and_then(|it| it.endpoint());
+        let kind = if endpoint.is_some_and(|it| it.is_postgres) {
             Kind::Postgres
         } else {
             Kind::Mysql
         };
-        let server = |kind, service: &Option<String>, data_dir: Option<&PathBuf>| {
-            Some(Self {
-                kind,
-                service: service.clone()?,
-                data_dir: data_dir?.clone(),
-                password_file: (settings.redis.as_ref())
-                    .and_then(|it| it.password_file.clone())
-                    .filter(|it| kind == Kind::Redis && it.starts_with(&settings.node.data_dir)),
-            })
-        };
-        let database = server(
+        Some(Self {
             kind,
-            &compose.database,
-            settings.database.server().map(|it| &it.data_dir),
-        );
-        let redis = server(
-            Kind::Redis,
-            &compose.redis,
-            settings.redis.as_ref().map(|it| &it.data_dir),
-        );
-        database.into_iter().chain(redis).collect()
+            service: service.to_owned(),
+            data_dir: settings.database.server()?.data_dir.clone(),
+            password_file: None,
+        })
+    }
+
+    /// The server of `[databases.NAME]`, if it runs from an image.
+    #[doc(hidden)]
+    pub fn further(settings: &Settings, name: &str) -> Option<Self> {
+        let service = settings.compose.as_ref()?.databases.get(name)?;
+        Self::of_database(service, &settings.further_database(name)?)
     }
 
     /// The directory in which the container had the data, unless the agent keeps it elsewhere.

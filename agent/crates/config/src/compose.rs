@@ -1,5 +1,6 @@
 //! `[compose]`: the project whose containers the agent runs.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf, absolute};
 
 use crate::value::{Setting, ValueError};
@@ -24,6 +25,9 @@ pub struct ComposeConfig {
     pub app: Option<String>,
     /// `[database] container`.
     pub database: Option<String>,
+    /// The `container` of each `[databases.NAME]` that has one, by that name.
+    #[doc(hidden)]
+    pub databases: BTreeMap<String, String>,
     /// `[redis] container`.
     pub redis: Option<String>,
     /// `[deploy] container`.
@@ -39,6 +43,19 @@ impl ComposeConfig {
     pub fn image_directory(data_dir: &Path, service: &str) -> PathBuf {
         let directory = data_dir.join("images").join(service);
         absolute(&directory).unwrap_or(directory)
+    }
+
+    /// The services of all database servers, that of `[database]` first.
+    #[doc(hidden)]
+    pub fn database_services(&self) -> impl Iterator<Item = &String> {
+        self.database.iter().chain(self.databases.values())
+    }
+
+    /// The name of the `[databases.NAME]` whose server runs from this service's image.
+    #[doc(hidden)]
+    pub fn further_database_of(&self, service: &str) -> Option<&str> {
+        let found = self.databases.iter().find(|(_, own)| *own == service);
+        found.map(|(name, _)| name.as_str())
     }
 
     /// The service whose image has the app's code.

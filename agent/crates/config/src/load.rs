@@ -83,7 +83,7 @@ impl Config {
         let mut reader = Reader::new(layer.clone());
         let mut config = reader.config();
         reader.application.compose = reader.compose(&mut config);
-        reader.application.databases = reader.databases(&config.database);
+        reader.application.databases = reader.databases(&config);
         reader.application.deploy = reader.deploy();
         reader.application.public = reader.public();
         if reader.is_witness {

@@ -1,6 +1,6 @@
 //! Takes a Compose project over: stops its containers, moves the servers' data, and writes the override file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
@@ -28,8 +28,10 @@ pub(crate) struct ProjectTakeover {
     pub(crate) running: Vec<String>,
     /// Where a server has its data, if the settings do not tell.
     pub(crate) origins: BTreeMap<String, PathBuf>,
-    /// The MySQL or MariaDB server does not have the agent's account yet.
+    /// The MySQL or MariaDB server of `[database]` does not have the agent's account yet.
     pub(crate) creates_account: bool,
+    /// The names of the further servers that do not have it yet.
+    pub(crate) creates_further_accounts: BTreeSet<String>,
 }
 
 /// Gets the servers of a node's project ready to run, if it has one.
@@ -124,8 +126,12 @@ impl ProjectTakeover {
                 if let Some((info, origin)) = info.zip(self.origin_of(server)) {
                     set_outdated_aside(origin, &info)?;
                 }
-                if self.creates_account && server.kind == Kind::Mysql && !server.data_dir.exists() {
-                    create_account(&compose, server, settings).await?;
+                let further = compose.config.further_database_of(&server.service);
+                let lacks_account = further.map_or(self.creates_account, |name| {
+                    self.creates_further_accounts.contains(name)
+                });
+                if lacks_account && server.kind == Kind::Mysql && !server.data_dir.exists() {
+                    create_account(&compose, server, settings, further).await?;
                 }
                 server.receive_data(&image, self.origin_of(server))?;
             }
@@ -207,16 +213,27 @@ async fn stop(compose: &Compose, services: &[&str]) -> io::Result<()> {
 }
 
 /// Starts a stopped server once, with a file of statements that it runs before any login, and that shut it down again.
-async fn create_account(compose: &Compose, server: &Server, settings: &Settings) -> io::Result<()> {
+/// `further` is its name, unless it is the server of `[database]`.
+async fn create_account(
+    compose: &Compose,
+    server: &Server,
+    settings: &Settings,
+    further: Option<&str>,
+) -> io::Result<()> {
     const INSIDE: &str = "/basic-agent-account.sql";
     let unplanned = || io::Error::other("the settings lack the database's account");
-    let user = settings
+    let own = match further {
+        Some(name) => settings.further_database(name).ok_or_else(unplanned)?,
+        None => settings.clone(),
+    };
+    let user = own
         .database
         .url()
         .and_then(|it| it.endpoint())
         .ok_or_else(unplanned)?
         .user;
-    let password = paths::read_to_string(settings.node.data_dir.join(crate::plan::PASSWORD_FILE))?;
+    let password = own.config().database.password_file.as_ref();
+    let password = paths::read_to_string(password.ok_or_else(unplanned)?)?;
     let account = format!("{user}@'127.0.0.1'");
     let statements = format!(
         "CREATE USER IF NOT EXISTS {account} IDENTIFIED BY '{}';\nGRANT ALL ON *.* TO {account} WITH GRANT OPTION;\nSHUTDOWN;\n",

@@ -199,6 +199,7 @@ impl Database {
         let servers = Server::all(&node);
         let refused = |error: std::io::Error| basic_agent_setup::Error::Failed(error.to_string());
         block_on(async { Ok(compose.check_release(&servers).await.map_err(refused)?) })?;
+        release_further_servers(&node)?;
         self.offline(&loaded.config, Ok(()), output)?;
         compose.release(&servers).map_err(refused)?;
         if self.format.json {
@@ -504,6 +505,18 @@ fn shell(config: &Config, arguments: &[String]) -> Result<(), CliError> {
             format!("cannot run the database's client: {error}").into(),
         ))
     })
+}
+
+/// Makes the data of a project's further servers that of plain servers, before it moves back to their containers.
+fn release_further_servers(node: &Settings) -> Result<(), CliError> {
+    for (name, own) in node.further_databases() {
+        // An interrupted attempt may have moved the data already.
+        let is_managed = Server::further(node, name).is_some_and(|it| it.data_dir.exists());
+        if let Some(server) = primary::settings(&own, "").filter(|_| is_managed) {
+            block_on(async { basic_primary::uninstall(server).await.map_err(failed) })?;
+        }
+    }
+    Ok(())
 }
 
 fn failed(error: basic_sql::Error) -> CliError {

@@ -1,5 +1,7 @@
 //! Reads `[compose]`, and connects it with the `container` keys of the other tables.
 
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use super::reader::Reader;
@@ -35,6 +37,8 @@ impl Reader {
                 has_project && has_server,
                 "possible without [compose] directory and a server of topology \"primary\", or together with [database] command",
             ),
+            // `Reader::databases` adds them.
+            databases: BTreeMap::new(),
             redis: self.container(
                 &redis::CONTAINER,
                 has_project && has_redis,
@@ -100,11 +104,7 @@ impl Reader {
 
     /// Whatever asks whether the agent launches the app, or which server it runs, looks at a command.
     fn set_commands(&mut self, config: &mut Config, compose: &ComposeConfig) {
-        // In the copy of an image, this name stands for the service's own command.
-        let server = |service: &str| {
-            let image = ComposeConfig::image_directory(&config.node.data_dir, service);
-            CommandLine::new(vec![image.join("server").display().to_string()])
-        };
+        let server = |service: &str| server_command(&config.node.data_dir, service);
         if let Some((service, own)) = compose.redis.as_ref().zip(self.application.redis.as_mut()) {
             own.command = server(service);
         }
@@ -121,4 +121,10 @@ impl Reader {
             config.launch.command = CommandLine::new([&compose.command[..], &verb].concat());
         }
     }
+}
+
+/// In the copy of an image, this command stands for the service's own.
+pub(super) fn server_command(data_dir: &Path, service: &str) -> CommandLine {
+    let image = ComposeConfig::image_directory(data_dir, service);
+    CommandLine::new(vec![image.join("server").display().to_string()])
 }

@@ -1,10 +1,14 @@
 //! Reads `[databases.NAME]`.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
+use super::compose::server_command;
 use super::database::is_local_server;
 use super::reader::Reader;
+use crate::compose::ServiceName;
+use crate::config::Config;
 use crate::database::{DatabaseConfig, PrimaryConfig, TopologyName};
 use crate::origin::Origin;
 use crate::problem::Problem;
@@ -12,39 +16,77 @@ use crate::schema::databases as keys;
 use crate::value::ValueError;
 
 impl Reader {
-    /// `first` is `[database]`, whose keys for row replication the further servers never use.
-    pub(super) fn databases(&mut self, first: &DatabaseConfig) -> BTreeMap<String, DatabaseConfig> {
+    /// Call it after `[compose]` has been read, to which it adds the servers' containers.
+    pub(super) fn databases(&mut self, config: &Config) -> BTreeMap<String, DatabaseConfig> {
+        let first = &config.database;
+        let has_image = (self.application.compose.iter()).any(|it| it.database.is_some());
         let has_first = first.primary().is_some();
         let is_first_invalid = self.faulty.iter().any(|key| key.table == "database");
         let read = self.tables(&keys::DATABASES, |table| {
-            let server = table.further_server(first)?;
+            let container = table.optional(&keys::CONTAINER).map(|ServiceName(it)| it);
+            let server =
+                table.further_server(first, container.as_deref(), &config.node.data_dir)?;
             if !has_first && !is_first_invalid {
                 let expected = "possible unless [database] has a server with topology \"primary\"";
                 table.refuse_in_table(keys::URL.id(), &url_of(&server), expected);
+            } else if let Some(service) = &container
+                && !has_image
+                && !is_first_invalid
+            {
+                let expected = "possible unless [database] has a container too";
+                table.refuse_in_table(keys::CONTAINER.id(), service, expected);
             }
-            Some(server)
+            Some((server, container))
         });
         let mut servers = BTreeMap::<String, DatabaseConfig>::new();
         for (name, server) in read {
-            let Some(server) = server else { continue };
+            let Some((server, container)) = server else {
+                continue;
+            };
             if overlaps(first, &server) || servers.values().any(|other| overlaps(other, &server)) {
                 let expected = "a server with a port, a data_dir and a socket of its own";
-                self.problems.push(Problem {
-                    origin: Origin::Default,
-                    subject: Some(keys::DATABASES.header(&name)),
-                    fault: ValueError::Malformed {
-                        value: url_of(&server),
-                        expected,
-                    }
-                    .into(),
-                });
+                self.refuse_server(&name, url_of(&server), expected);
+            }
+            if let Some(service) = container {
+                self.add_container(&name, service);
             }
             servers.insert(name, server);
         }
         servers
     }
 
-    fn further_server(&mut self, first: &DatabaseConfig) -> Option<DatabaseConfig> {
+    fn add_container(&mut self, name: &str, service: String) {
+        let Some(compose) = &mut self.application.compose else {
+            return;
+        };
+        let mut services = self.application.services.values();
+        let is_taken = (compose.database_services())
+            .chain(&compose.app)
+            .chain(&compose.redis)
+            .any(|other| *other == service)
+            || services.any(|other| other.container() == Some(service.as_str()));
+        if is_taken {
+            self.refuse_server(name, service, "a service that only one container key names");
+        } else {
+            compose.databases.insert(name.to_owned(), service);
+        }
+    }
+
+    fn refuse_server(&mut self, name: &str, value: String, expected: &'static str) {
+        self.problems.push(Problem {
+            origin: Origin::Default,
+            subject: Some(keys::DATABASES.header(name)),
+            fault: ValueError::Malformed { value, expected }.into(),
+        });
+    }
+
+    /// `first` is `[database]`, whose keys for row replication the further servers never use.
+    fn further_server(
+        &mut self,
+        first: &DatabaseConfig,
+        container: Option<&str>,
+        agent_data_dir: &Path,
+    ) -> Option<DatabaseConfig> {
         let url = self.optional(&keys::URL);
         let password_file = self.optional(&keys::PASSWORD_FILE);
         let topology = self.required(&keys::TOPOLOGY);
@@ -61,6 +103,11 @@ impl Reader {
                 String::new(),
                 "\"primary\", the only topology of a further server",
             ),
+            _ if container.is_some() && !command.words().is_empty() => (
+                keys::CONTAINER.id(),
+                String::from_iter(container),
+                "possible together with a command",
+            ),
             (None, _) => (keys::URL.id(), String::new(), "a database URL"),
             (Some(url), _) if !is_local_server(&url) => (
                 keys::URL.id(),
@@ -76,7 +123,7 @@ impl Reader {
                 url.auto_adopt = auto_adopt;
                 url.primary = Some(Arc::new(PrimaryConfig {
                     data_dir,
-                    command,
+                    command: container.map_or(command, |it| server_command(agent_data_dir, it)),
                     socket,
                     peer_authentication,
                     listen,

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use bytesize::ByteSize;
 
+use crate::compose::ServiceName;
 use crate::database::{DatabaseUrl, TopologyName};
 use crate::family::Family;
 use crate::hook::CommandLine;
@@ -25,6 +26,7 @@ pub(crate) static DATABASES: Family = Family {
         &PEER_AUTHENTICATION,
         &LISTEN,
         &LOG_MAX,
+        &CONTAINER,
     ],
     tables_max: crate::FURTHER_DATABASES_MAX,
     check_name: crate::sink::check_name,
@@ -104,3 +106,9 @@ pub(crate) static LOG_MAX: Key<ByteSize> = Key::new(
     "How much of the server's log is kept for an absent standby.",
 )
 .within(ByteSize::mib(32), ByteSize::tib(1));
+
+pub(crate) static CONTAINER: Key<ServiceName> = super::compose::container(
+    TABLE,
+    "reports-db",
+    "The service from whose image the agent runs the server, in place of a command. [database] must have a container too.",
+);

@@ -131,3 +131,34 @@ fn a_further_server_is_local_and_shares_nothing_with_the_first() {
         assert!(problems[0].contains(expected), "{problems:?}");
     }
 }
+
+#[test]
+fn a_further_server_runs_from_the_image_of_a_service_of_its_own() {
+    let project = format!(
+        "compose.directory = '/srv'\napp.container = 'web'\nservices.mail.container = 'mail'\n\
+        {FIRST_SERVER}container = 'db'\n{FURTHER_SERVER}container = 'pg'\n"
+    );
+    let loaded = Given::nothing().file(project.clone()).load().unwrap();
+    let written = Given::nothing().file(loaded.to_file()).load().unwrap();
+    for settings in [loaded.settings(), written.settings()] {
+        let compose = settings.compose.as_ref().unwrap();
+        assert_eq!(Vec::from_iter(compose.database_services()), ["db", "pg"]);
+        assert_eq!(compose.further_database_of("pg"), Some("scores"));
+        assert_eq!(compose.further_database_of("db"), None);
+        let own = settings.further_database("scores").unwrap();
+        let image = crate::ComposeConfig::image_directory(&settings.node.data_dir, "pg");
+        let program = image.join("server").display().to_string();
+        assert_eq!(own.database.server().unwrap().command.words(), [program]);
+    }
+    for (old, new, expected) in [
+        ("'pg'", "'db'", "only one container key"),
+        ("'pg'", "'web'", "only one container key"),
+        ("'pg'", "'mail'", "only one container key"),
+        ("'pg'", "'pg'\ncommand = ['postgres']", "with a command"),
+        ("container = 'db'", "", "has a container too"),
+    ] {
+        let problems = Given::nothing().file(project.replace(old, new)).problems();
+        assert_eq!(problems.len(), 1, "{problems:?}");
+        assert!(problems[0].contains(expected), "{problems:?}");
+    }
+}

@@ -46,6 +46,8 @@ pub(crate) struct Intent {
     pub(crate) project: Option<Project>,
     /// The version of the cluster's database server, if the host joins one that has said it.
     pub(crate) version: Option<String>,
+    /// What that cluster's servers require, by their tables in the settings.
+    pub(crate) servers: BTreeMap<String, super::servers::Requirements>,
     /// The directory of a running Redis.
     pub(crate) redis_dir: Option<PathBuf>,
     /// The plan's lines about what the agent does at its first start.
@@ -151,6 +153,7 @@ impl Intent {
                 ..Project::default()
             }),
             version: None,
+            servers: BTreeMap::new(),
             redis_dir: plan.redis.as_ref().map(|it| it.data_dir.clone()),
             first_start: first_start_lines(request, node, later),
             site: plan.site.early.clone(),

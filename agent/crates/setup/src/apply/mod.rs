@@ -117,6 +117,7 @@ pub fn prepare(
         obstacles.note(checks::space(settings, &survey, has_trial));
         obstacles.note(intent.follow_access(&node, &survey.directory_access));
         intent.version = survey.version;
+        intent.servers = survey.servers;
     }
     intent.scripts = obstacles
         .note(scripts::steps(&request, &node.loaded, output))

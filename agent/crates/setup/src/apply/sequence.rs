@@ -113,8 +113,10 @@ fn preparation(facts: &Facts, intent: &Intent) -> Vec<Step> {
             .then_some(Step::Task(Task::CheckNode { is_first })),
     );
     if intent.project.is_some() || is_new_project {
-        let version = intent.version.clone();
-        steps.push(Step::Task(Task::CopyImages { version }));
+        steps.push(Step::Task(Task::CopyImages {
+            version: intent.version.clone(),
+            servers: intent.servers.clone(),
+        }));
     }
     if let Some(service) = &intent.service {
         steps.extend(service.files.early_steps(facts));

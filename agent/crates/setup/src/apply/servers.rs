@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use basic_agent_compose::Compose;
+use basic_agent_compose::server::Server;
 use basic_agent_config::Settings;
 use basic_agent_wiring::primary;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Obstacles, Result, refuse};
+use crate::error::{Error, Obstacles, Result, refuse};
 use crate::{Operator, block_on};
 
 /// What a host needs to run a copy of one server.
@@ -26,6 +28,7 @@ fn installed(settings: &Settings) -> BTreeMap<String, basic_primary::Config> {
     let first = has_first.then(|| ("database".to_owned(), settings.clone()));
     let further = settings
         .further_databases()
+        .filter(|(name, _)| Server::further(settings, name).is_none())
         .map(|(name, own)| (format!("databases.{name}"), own));
     let server = |(table, own): (String, Settings)| Some((table, primary::settings(&own, "")?));
     first
@@ -33,6 +36,21 @@ fn installed(settings: &Settings) -> BTreeMap<String, basic_primary::Config> {
         .chain(further)
         .filter_map(server)
         .collect()
+}
+
+/// The versions of the further servers that run from images, by their tables in the settings.
+async fn image_versions(settings: &Settings) -> BTreeMap<String, std::io::Result<String>> {
+    let mut versions = BTreeMap::new();
+    let Some(compose) = Compose::of(settings) else {
+        return versions;
+    };
+    for name in settings.databases.keys() {
+        if let Some(server) = Server::further(settings, name) {
+            let version = compose.version_of(&server).await;
+            versions.insert(format!("databases.{name}"), version);
+        }
+    }
+    versions
 }
 
 /// On a member: what each of its servers requires.
@@ -45,7 +63,28 @@ pub(crate) async fn requirements(settings: &Settings) -> BTreeMap<String, Requir
         };
         all.insert(table, requirements);
     }
+    for (table, version) in image_versions(settings).await {
+        let requirements = Requirements {
+            version: version.ok(),
+            extensions: None,
+        };
+        all.insert(table, requirements);
+    }
     all
+}
+
+/// On a joining host that has copied its images: refuses a further server of another version than the cluster's.
+pub(crate) fn check_images(
+    settings: &Settings,
+    clusters: &BTreeMap<String, Requirements>,
+) -> Result<()> {
+    for (table, own) in block_on(image_versions(settings))? {
+        if let Some(required) = clusters.get(&table) {
+            let own = own.map_err(|error| Error::Failed(format!("[{table}]: {error}")))?;
+            compare_versions(&table, &own, required)?;
+        }
+    }
+    Ok(())
 }
 
 /// On a joining host: refuses a server that could not run a copy of the cluster's.
@@ -86,7 +125,11 @@ fn check_version(
             "install the cluster's server here",
         )
     })?;
-    match required.version.as_ref().filter(|theirs| **theirs != own) {
+    compare_versions(table, &own, required)
+}
+
+fn compare_versions(table: &str, own: &str, required: &Requirements) -> Result<()> {
+    match required.version.as_ref().filter(|theirs| *theirs != own) {
         Some(theirs) => Err(refuse(
             format!("this host's server for [{table}] is {own}, and the cluster's is {theirs}"),
             "install the cluster's version here, in place of this one",

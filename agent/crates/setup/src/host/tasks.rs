@@ -101,8 +101,9 @@ pub(super) fn perform(
             }
             verify::database(settings, *is_first, work.output)
         }
-        Task::CopyImages { version } => {
+        Task::CopyImages { version, servers } => {
             containers::copy_images(settings)?;
+            crate::apply::servers::check_images(settings, servers)?;
             version
                 .as_ref()
                 .map_or(Ok(()), |it| checks::version(settings, Some(it)))

@@ -14,7 +14,7 @@ use super::{Error, Request, Result, refuse, units};
 use crate::inspect::service::Server;
 use crate::inspect::sockets;
 
-const FAMILY: &str = "databases";
+pub(super) const FAMILY: &str = "databases";
 const NAME_CHARS_MAX: usize = 32;
 
 /// `init`: plans the servers that any of the `programs` uses, besides that of `[database]`.
@@ -50,7 +50,7 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, programs: &[&Observed])
 
 fn take_over(plan: &mut Plan, request: &Request, used: &Used, program: &Observed) -> Result<()> {
     let mut server = LocalServer::of(used)?;
-    let database = server.any_database_of(&program.configuration)?;
+    let database = server.any_database_of(Some(&program.configuration))?;
     let taken = Vec::from_iter(plan.named_tables(FAMILY).into_iter().map(|(name, _)| name));
     if taken.len() >= FURTHER_DATABASES_MAX {
         return Err(refuse(
@@ -145,12 +145,12 @@ pub(super) fn data_dirs(plan: &Plan) -> Vec<String> {
         .collect()
 }
 
-fn table_of(name: &str) -> String {
+pub(super) fn table_of(name: &str) -> String {
     format!("{FAMILY}.{name}")
 }
 
 /// A table's name for a server with this database.
-fn free_name(database: &str, taken: &[String]) -> String {
+pub(super) fn free_name(database: &str, taken: &[String]) -> String {
     let is_plain = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
     let stem = String::from_iter(database.chars().filter(is_plain).take(NAME_CHARS_MAX));
     // A name is an argument of commands, so it must not look like a flag.

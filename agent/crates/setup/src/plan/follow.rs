@@ -166,6 +166,13 @@ fn follow_project(plan: &mut Plan, request: &Request, choices: &Choices) -> Resu
             plan.set_path(table, "data_dir", &own)?;
         }
     }
+    for table in compose::follow::further_tables(plan) {
+        let own = paths.translate(plan.get(&table, "data_dir").unwrap_or_default().as_ref());
+        plan.found("database", own.display(), AS_CLUSTER);
+        plan.set_path(&table, "data_dir", &own)?;
+        plan.set(&table, "auto_adopt", request.recovery().is_none());
+        plan.table(&table).remove("listen");
+    }
     if plan.get("database", "container").is_some() {
         plan.set("database", "auto_adopt", request.recovery().is_none());
     } else {

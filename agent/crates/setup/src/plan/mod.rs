@@ -55,7 +55,6 @@ use group::Group;
 use observe::Observed;
 use recipe::Recipe;
 pub(crate) use redis::LocalRedis;
-pub(crate) use server::PASSWORD_FILE;
 
 /// The value of `--database` for an app without one.
 const NO_DATABASE: &str = "none";

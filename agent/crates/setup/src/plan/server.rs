@@ -124,6 +124,16 @@ impl LocalServer {
         })
     }
 
+    /// Whether it copies another server's rows, as a replica or a member of a Galera cluster.
+    pub(super) fn follows_another(&mut self) -> Result<bool> {
+        let rows = self.query(if self.is_postgres() {
+            "SELECT 1 WHERE pg_is_in_recovery()"
+        } else {
+            "SHOW REPLICA STATUS; SHOW VARIABLES WHERE Variable_name = 'wsrep_on' AND Value = 'ON'"
+        })?;
+        Ok(!rows.is_empty())
+    }
+
     /// Plans its settings in this table, and not in `[database]`.
     pub(super) fn set_table(&mut self, table: String) {
         self.table = table;
@@ -182,9 +192,12 @@ impl LocalServer {
     }
 
     /// Like [`Self::database_of`], or else the first. The whole server is replicated either way.
-    pub(super) fn any_database_of(&mut self, configuration: &Configuration) -> Result<String> {
+    pub(super) fn any_database_of(
+        &mut self,
+        configuration: Option<&Configuration>,
+    ) -> Result<String> {
         let first = self.databases()?.into_iter().min();
-        self.database_of(Some(configuration))
+        self.database_of(configuration)
             .or_else(|error| first.ok_or(error))
     }
 

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use basic_agent_compose::server::Server;
 use serde::{Deserialize, Serialize};
 
 use super::{Action, Reason, Role};
+use crate::apply::servers::Requirements;
 use crate::error::Result;
 use crate::host::Host;
 use crate::inspect::process::Process;
@@ -28,9 +30,12 @@ pub(crate) enum Task {
     CheckNode {
         is_first: bool,
     },
-    /// Copies the images of a project's servers, and checks that the database's has the cluster's `version`.
+    /// Copies the images of a project's servers, and checks that the databases' have the cluster's versions.
     CopyImages {
         version: Option<String>,
+        /// What the servers require, by their tables in the settings.
+        #[serde(default)]
+        servers: BTreeMap<String, Requirements>,
     },
     /// Runs a scratch database server in the agent's unit.
     TryServer,
@@ -162,7 +167,11 @@ impl ManagedData {
         });
         Self {
             database: settings.database.url().map(|_| node.file.clone()),
-            further: settings.databases.keys().cloned().collect(),
+            // A project's further servers are released together with its first.
+            further: (settings.databases.keys())
+                .filter(|name| Server::further(settings, name).is_none())
+                .cloned()
+                .collect(),
             redis,
         }
     }

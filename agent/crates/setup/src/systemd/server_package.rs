@@ -129,6 +129,7 @@ pub fn thaw(data_dir: &Path) -> Result<()> {
 fn mysql_data_dirs(settings: &Settings) -> Vec<PathBuf> {
     let further = settings
         .further_databases()
+        .filter(|(name, _)| basic_agent_compose::server::Server::further(settings, name).is_none())
         .filter_map(|(_, own)| mysql_data_dir(&own));
     mysql_data_dir(settings)
         .into_iter()

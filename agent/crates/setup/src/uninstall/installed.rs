@@ -64,9 +64,11 @@ impl Installed {
             std::path::absolute(&settings.node.data_dir).map_err(about(&settings.node.data_dir))?;
         let retired = retired(node, data_dir.clone(), role);
         let servers = Vec::from_iter(servers.map(|it| (it.clone(), units::packaged_for(it))));
-        let mut accounts = Vec::from_iter(account(settings, compose.as_ref())?);
-        for (_, own) in settings.further_databases() {
-            accounts.extend(account(&own, None)?);
+        let first = in_images.iter().find(|it| it.kind != Kind::Redis);
+        let mut accounts = Vec::from_iter(account(settings, compose.as_ref().zip(first))?);
+        for (name, own) in settings.further_databases() {
+            let server = Server::further(settings, name);
+            accounts.extend(account(&own, compose.as_ref().zip(server.as_ref()))?);
         }
         Ok(Self {
             boot_units: boot_units(settings, &servers),
@@ -156,12 +158,13 @@ fn notes(settings: &Settings, data_dir: &std::path::Path, role: Role) -> Vec<Str
             settings.app.url
         )
     }];
-    let is_mysql = settings
-        .database
-        .url()
-        .and_then(|it| it.endpoint())
-        .is_some_and(|it| !it.is_postgres);
-    if let Some(server) = settings.database.server().filter(|_| is_mysql) {
+    let further = settings.further_databases().map(|(_, own)| own.database);
+    for database in [settings.database.clone()].into_iter().chain(further) {
+        let endpoint = database.url().and_then(|it| it.endpoint());
+        let is_mysql = endpoint.is_some_and(|it| !it.is_postgres);
+        let Some(server) = database.server().filter(|_| is_mysql) else {
+            continue;
+        };
         // The data of a container's server moves back into its volume.
         let in_image = Server::all(settings)
             .into_iter()
@@ -190,7 +193,10 @@ fn notes(settings: &Settings, data_dir: &std::path::Path, role: Role) -> Vec<Str
 }
 
 /// The set-up names its account `basic_agent`, with a number if that is taken.
-fn account(settings: &Settings, compose: Option<&Compose>) -> Result<Option<AgentAccount>> {
+fn account(
+    settings: &Settings,
+    in_image: Option<(&Compose, &Server)>,
+) -> Result<Option<AgentAccount>> {
     let database = &settings.database;
     let is_local = database.server().is_some() || database.is_per_node();
     let Some(endpoint) = database
@@ -205,11 +211,8 @@ fn account(settings: &Settings, compose: Option<&Compose>) -> Result<Option<Agen
     if !is_ours && database.server().is_none() {
         return Ok(None);
     }
-    let in_image = Server::all(settings)
-        .into_iter()
-        .find(|it| it.kind != Kind::Redis);
     let mut client = Vec::new();
-    if let Some((compose, server)) = compose.zip(in_image) {
+    if let Some((compose, server)) = in_image {
         let port = block_on(async {
             let project = compose.project().await?;
             std::io::Result::Ok(server.kind.port(project.service(&server.service)?))

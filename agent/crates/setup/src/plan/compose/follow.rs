@@ -7,6 +7,7 @@ use basic_agent_host::files::PathFacts as _;
 use toml_edit::Array;
 
 use super::{Found, Plan, Request, Result, engine, program, refuse};
+use crate::plan::databases::{FAMILY, table_of};
 
 /// Returns the places of this host's data, by the names that the cluster's have.
 pub(in crate::plan) fn plan(
@@ -75,7 +76,7 @@ pub(in crate::plan) fn plan(
     let found = Found::open(plan, request)?;
     let tables =
         ["app", "database", "redis"].map(|table| plan.get(table, "container").map(str::to_owned));
-    let services = plan.named_tables("services");
+    let services = [plan.named_tables(FAMILY), plan.named_tables("services")].concat();
     let services = services
         .iter()
         .map(|(_, table)| Some(table.get("container")?.as_str()?.to_owned()));
@@ -85,4 +86,11 @@ pub(in crate::plan) fn plan(
     }
     found.finish(plan)?;
     Ok(found.paths(&plan.data_dir))
+}
+
+/// The tables of the further database servers that run from the project's images.
+pub(in crate::plan) fn further_tables(plan: &Plan) -> Vec<String> {
+    let mut tables = plan.named_tables(FAMILY);
+    tables.retain(|(_, table)| table.contains_key("container"));
+    tables.iter().map(|(name, _)| table_of(name)).collect()
 }

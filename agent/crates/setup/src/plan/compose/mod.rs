@@ -1,11 +1,13 @@
 //! Plans a node whose app is a Compose project.
 //!
-//! This file finds the engine and the project, and places its services. `servers` decides the database and Redis,
-//! `directories` the volumes, `surroundings` checks the mounts and the other containers, and `follow` fits a cluster's settings to this host.
+//! This file finds the engine and the project, and places its services. `servers` decides the databases and Redis,
+//! `slots` which database is the first, `directories` the volumes,
+//! `surroundings` checks the mounts and the other containers, and `follow` fits a cluster's settings to this host.
 
 pub(super) mod directories;
 pub(super) mod follow;
 pub(super) mod servers;
+mod slots;
 mod surroundings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,7 +122,7 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, client: &mut Client) ->
         "it may keep state in memory; if it does not, give --run-on all",
         |_| "as given",
     ));
-    let servers = servers::decide(plan, request, &found)?;
+    let servers = servers::decide(plan, request, &found, app.service())?;
     let services = Vec::from_iter(
         found
             .running

@@ -1,5 +1,6 @@
-//! Finds the database and Redis among a project's containers, and refuses the state that cannot be replicated.
+//! Finds the database servers and Redis among a project's containers, and refuses the state that cannot be replicated.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use basic_agent_compose::Compose;
@@ -11,19 +12,19 @@ use basic_primary::{redis, versions};
 use basic_sql::DatabaseUrl;
 use percent_encoding::percent_decode_str;
 
+use super::slots::{self, Candidate, Preference, Slot};
 use super::{Found, Plan, Request, Result, refusal, refuse};
-use crate::block_on;
 use crate::containers::{ProjectTakeover, command_line};
 use crate::inspect::names::STATEFUL;
 use crate::inspect::process::Process;
 use crate::inspect::service::Service;
 use crate::inspect::sockets::{self, Address};
 use crate::plan::redis::{NO_REDIS, PASSWORD_FILE, VERSION_MIN};
-use crate::plan::server::{LocalServer, PASSWORD_FILE as DATABASE_PASSWORD_FILE};
+use crate::plan::server::LocalServer;
 use crate::plan::{AgentAccount, NO_DATABASE, account};
+use crate::{Error, block_on};
 
-/// The relays' ports on the host, where the project may publish the usual ones.
-const DATABASE_PORT: u16 = 9432;
+/// The relay's port on the host, where the project may publish the usual one.
 const REDIS_PORT: u16 = 9479;
 /// These log in with the container's own variables, as the images' entry scripts do.
 const POSTGRES_CLIENT: &str = r#"export PGPASSWORD="${POSTGRES_PASSWORD:-$(cat "${POSTGRES_PASSWORD_FILE:-/dev/null}")}"
@@ -51,6 +52,7 @@ pub(super) fn decide<'a>(
     plan: &mut Plan,
     request: &Request,
     found: &'a Found,
+    app: &str,
 ) -> Result<Vec<&'a str>> {
     let all = Process::all();
     let mut servers: Vec<Running<'a>> = Vec::new();
@@ -72,9 +74,9 @@ pub(super) fn decide<'a>(
             }
             (_, Some(product)) => format!("{product} keeps data that the agent cannot replicate"),
             (Some((kind, process)), None) => {
-                let is_same_role =
-                    |it: &&Running<'_>| (it.kind == Kind::Redis) == (kind == Kind::Redis);
-                let Some(first) = servers.iter().find(is_same_role) else {
+                let is_other_redis =
+                    |it: &&Running<'_>| it.kind == Kind::Redis && kind == Kind::Redis;
+                let Some(first) = servers.iter().find(is_other_redis) else {
                     let port = kind.port(service);
                     servers.push(Running {
                         name,
@@ -99,18 +101,71 @@ pub(super) fn decide<'a>(
             next,
         ));
     }
+    let slots = assign_slots(request, found, app, &servers)?;
+    let has_several = slots.len() > 1;
     for server in &servers {
-        check(server, request, found)?;
-        plan.attempt(|_| check_settings_files(server, found));
-        match server.kind {
-            Kind::Redis => decide_redis(plan, request, found, server)?,
-            _ => decide_database(plan, request, found, server)?,
-        }
+        let slot = slots.get(server.name);
+        let decided = check(server, request, found).and_then(|()| {
+            plan.attempt(|_| check_settings_files(server, found));
+            match slot {
+                Some(slot) => decide_database(plan, request, found, server, slot, has_several),
+                None => decide_redis(plan, request, found, server),
+            }
+        });
+        decided.map_err(|error| match error {
+            Error::Refused { what, next } if has_several && slot.is_some() => refuse(
+                what,
+                format!(
+                    "{next}. If the app can lose all data of {0} at any time, give --set app.dismiss={0}",
+                    server.name
+                ),
+            ),
+            other => other,
+        })?;
     }
     if !servers.is_empty() {
         plan.note("a script that copies a server's files, such as dump.rdb, will no longer work; use `basic-agent backup`, or a dump over a connection");
     }
     Ok(servers.iter().map(|it| it.name).collect())
+}
+
+fn assign_slots<'a>(
+    request: &Request,
+    found: &Found,
+    app: &str,
+    servers: &[Running<'a>],
+) -> Result<BTreeMap<&'a str, Slot>> {
+    let needed = found.project.dependencies(app);
+    let databases = servers.iter().filter(|it| it.kind != Kind::Redis);
+    let candidates = Vec::from_iter(databases.map(|server| Candidate {
+        service: server.name,
+        is_postgres: server.kind == Kind::Postgres,
+        database: named_database(server.container),
+        is_needed: needed.contains(server.name),
+    }));
+    let given = given_url(request, "database");
+    let given = given.as_ref().and_then(DatabaseUrl::endpoint);
+    let preference = Preference {
+        service: request.value("database.container"),
+        is_postgres: given.map(|it| it.is_postgres),
+        database: given.map(|it| it.name),
+    };
+    let ports = found.project.services.values().flat_map(|it| &it.ports);
+    let published = ports.filter_map(|it| it.port()).collect();
+    slots::assign(&candidates, &preference, &published)
+}
+
+/// The database that the image's entry script has created.
+fn named_database(container: &Container) -> Option<&str> {
+    let names = ["POSTGRES_DB", "MARIADB_DATABASE", "MYSQL_DATABASE"];
+    names
+        .into_iter()
+        .find_map(|it| container.config.variable(it))
+}
+
+/// The `url` that the flags give for a table.
+fn given_url(request: &Request, table: &str) -> Option<DatabaseUrl> {
+    DatabaseUrl::parse_location(request.value(&format!("{table}.url"))?).ok()
 }
 
 fn kind_of(process: &Process) -> Option<Kind> {
@@ -221,8 +276,11 @@ fn decide_database(
     request: &Request,
     found: &Found,
     server: &Running<'_>,
+    slot: &Slot,
+    has_several: bool,
 ) -> Result<()> {
     let name = server.name;
+    let table = slot.table();
     let (Some(place), true) = place_of(server, found)? else {
         let inside = server.process.directory().unwrap_or_default();
         let what = format!(
@@ -235,36 +293,51 @@ fn decide_database(
         ));
     };
     let is_postgres = server.kind == Kind::Postgres;
-    plan.set("database", "topology", "primary");
-    plan.set("database", "container", name);
-    plan.set_path("database", "data_dir", &place.join(SUBDIRECTORY))?;
+    plan.set(&table, "topology", "primary");
+    plan.set(&table, "container", name);
+    plan.set_path(&table, "data_dir", &place.join(SUBDIRECTORY))?;
     let service = if is_postgres {
         Service::Postgres
     } else {
         Service::Mysql
     };
+    let role = match slot.name {
+        Some(_) => format!("as [{table}]"),
+        None => "with topology primary".to_owned(),
+    };
     plan.found(
         "database",
-        format!("{service} from the image of {name}, with topology primary"),
+        format!("{service} from the image of {name}, {role}"),
         format!("its data is in {}", place.display()),
     );
-    let given = request
-        .value("database.url")
-        .and_then(|url| DatabaseUrl::parse_location(url).ok());
+    let client = administrator_in(&found.compose, name, is_postgres, server.port);
+    let mut local =
+        LocalServer::in_container(service, server.process.clone(), slot.port, client.clone());
+    local.set_table(table.clone());
+    // One of several servers may be a copy of another. Without a login, the server cannot be asked.
+    if has_several && account::run(&client, "SELECT 1").is_ok() {
+        local.check_version()?;
+        if local.follows_another()? {
+            return Err(refuse(
+                format!("the server in the container {name} replicates another server"),
+                "remove that service, because the agent keeps copies of its own on the other hosts",
+            ));
+        }
+    }
+    let url = local.url("USER", "NAME").replace('@', ":PASSWORD@");
+    let login = match slot.name {
+        Some(_) => format!("give one with --set {table}.url={url}"),
+        None => format!("give one with --database {url}"),
+    };
+    let given = given_url(request, &table);
     let given = given.as_ref().and_then(DatabaseUrl::endpoint);
     if given.is_some_and(|it| !it.user.is_empty()) {
         return Ok(());
+    } else if given.is_some() && slot.name.is_some() {
+        let what = format!("the URL for {name} has no administrator's login");
+        return Err(refuse(what, login));
     }
-    let client = administrator_in(&found.compose, name, is_postgres, server.port);
-    let mut local = LocalServer::in_container(
-        service,
-        server.process.clone(),
-        DATABASE_PORT,
-        client.clone(),
-    );
-    let variables = ["POSTGRES_DB", "MARIADB_DATABASE", "MYSQL_DATABASE"]
-        .map(|it| server.container.config.variable(it));
-    let named = variables.into_iter().flatten().next();
+    let named = named_database(server.container);
     let is_random = ["MARIADB_RANDOM_ROOT_PASSWORD", "MYSQL_RANDOM_ROOT_PASSWORD"]
         .iter()
         .any(|it| {
@@ -276,17 +349,22 @@ fn decide_database(
         });
     if let Err(cause) = account::run(&client, "SELECT 1") {
         if let Some(database) = given.map(|it| it.name).or(named).filter(|_| is_random) {
-            return plan_account_without_login(plan, found, name, &local, database);
+            return plan_account_without_login(plan, found, name, slot, &local, database);
         }
-        let url = local.url("USER", "NAME").replace('@', ":PASSWORD@");
         let what = format!("the variables of {name} give no administrator's login: {cause}");
-        return Err(refuse(what, format!("give one with --database {url}")));
+        return Err(refuse(what, login));
     }
     local.check_version()?;
     let database = match (given, named) {
         (Some(given), _) => given.name.to_owned(),
         (None, Some(name)) if name != "postgres" => name.to_owned(),
-        _ => local.database_of(None)?,
+        _ if slot.name.is_none() => local.database_of(None)?,
+        _ => local.any_database_of(None).map_err(|error| match error {
+            Error::Refused { .. } => {
+                refuse(format!("the server {name} has no database"), "create one")
+            }
+            other => other,
+        })?,
     };
     local.plan_account(plan, &database)
 }
@@ -296,6 +374,7 @@ fn plan_account_without_login(
     plan: &mut Plan,
     found: &Found,
     service: &str,
+    slot: &Slot,
     local: &LocalServer,
     database: &str,
 ) -> Result<()> {
@@ -309,18 +388,11 @@ fn plan_account_without_login(
     let password = account::new_password()?;
     // The server cannot be asked which names are taken.
     let name = format!("basic_agent_{}", jiff::Timestamp::now().as_second());
-    plan.set("database", "url", local.url(&name, database));
-    plan.keep_secret(
-        "database",
-        "password_file",
-        DATABASE_PASSWORD_FILE,
-        password.clone(),
-    )?;
-    let file = plan
-        .data_dir
-        .join(DATABASE_PASSWORD_FILE)
-        .display()
-        .to_string();
+    let table = slot.table();
+    let file = format!("{table}.password");
+    plan.set(&table, "url", local.url(&name, database));
+    plan.keep_secret(&table, "password_file", &file, password.clone())?;
+    let file = plan.data_dir.join(file).display().to_string();
     let port = Kind::Mysql.port(found.service(service)).to_string();
     let inner = [
         "exec",
@@ -341,12 +413,14 @@ fn plan_account_without_login(
         password,
         is_postgres: false,
         client,
-        port: DATABASE_PORT,
+        port: slot.port,
         is_created_at_start: true,
     });
-    plan.project
-        .get_or_insert_with(ProjectTakeover::default)
-        .creates_account = true;
+    let project = plan.project.get_or_insert_with(ProjectTakeover::default);
+    match &slot.name {
+        Some(name) => project.creates_further_accounts.extend([name.clone()]),
+        None => project.creates_account = true,
+    }
     plan.note(format!("the variables of {service} give no administrator's login, so its server is started once more to create the agent's account. The site is down a few seconds longer, and root's password stays as it is"));
     Ok(())
 }
