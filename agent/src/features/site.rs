@@ -1,5 +1,5 @@
 //! Reports on certificates and the maintenance mode, and follows the shared file that replaces the error page and the
-//! routes to which the proxy responds itself.
+//! routes to which the proxy responds itself. It also forwards the ports of the stores, which the app needs when it starts.
 
 use basic_agent_wiring::forwarding::Forwarding;
 use std::collections::BTreeMap;
@@ -20,6 +20,10 @@ const ERROR_PAGE: &str = "agent/error.html";
 const PAGE_BYTES_MAX: usize = 64 << 10;
 
 pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Features) {
+    let node = &context.settings.node;
+    if !node.is_witness() && !node.is_dormant() {
+        tasks.spawn("stores", context.forwarder.clone().serve_stores());
+    }
     let site = context.site;
     let (certificates, maintenance) = (site.certificates.clone(), site.maintenance.clone());
     features.monitored.push(certificates.clone());

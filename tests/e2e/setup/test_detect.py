@@ -4,6 +4,7 @@ soak_detect.py has `--service`, and real applications.
 """
 
 import os
+import re
 import signal
 import socket
 import sys
@@ -353,7 +354,7 @@ def test_an_unknown_fact_names_its_flag(host, new_host, directory):
 
 @pytest.mark.engines(*engines.SERVERS)
 @pytest.mark.one_engine
-def test_of_two_databases_the_operator_chooses_and_the_other_is_reported(host, databases, engine):
+def test_of_two_databases_the_operator_chooses_and_the_other_stays_here(host, databases, engine):
     db = databases[engine][0]
     db.wipe()
     connect = f"connection = socket.create_connection(('127.0.0.1', {db.port}))"
@@ -361,6 +362,11 @@ def test_of_two_databases_the_operator_chooses_and_the_other_is_reported(host, d
     host.shop.start("db = database('shop.db')", f"global connection; {connect}")
     assert_refused(host, "several databases", "shop.db", str(db.port), "--database")
     host.shop.detect("init", f"--database=sqlite:{host.shop.home}/shop.db")
+    [store] = host.shop.settings()["stores"].values()
+    assert store["node"] == host.shop.node.name and f"127.0.0.1:{db.port}" in store["addresses"]
+    # Without that table, the agent reports the server.
+    config = host.shop.node.config
+    config.write_text(re.sub(r"(?m)^\[stores\..*\n(?:[^\[\n].*\n|\n)*", "", config.read_text()))
     host.shop.start_agent()
     wait(lambda: [it["subject"] for it in host.shop.findings()] == [f"127.0.0.1:{db.port}"])
 

@@ -43,7 +43,7 @@ kinds! {
     AppNotRunning: AppAwaitsFile, AppStarting, ServiceFailing, UnitMissing, ContainerUnavailable, JobFailed, JobMissed;
     AppUnhealthy: SiteDown, HealthCheckFailing, FrontPageDiverted, AppErrors, ServiceUnhealthy, ServerUnhealthy, ServerUnprobed;
     AppMistaken: AppCodeDiffers, HostDiffers, MirrorFailed, MirrorDiverged, MirrorIncomplete, AppOutdated, AppOnStandby, UnitEnabled, ContainerRepaired, StandbyUnproven, AppChangedByHand, DeploymentFailed;
-    AppUnreachable: AddressOnOneHost, PortTaken, PortOpened, PassthroughInactive, WebServerDown, NameLeadsNowhere, NameHasOneNode;
+    AppUnreachable: AddressOnOneHost, PortTaken, PortOpened, PassthroughInactive, WebServerDown, NameLeadsNowhere, NameHasOneNode, StoreUnreachable;
     NoEndpoint: AllWeightsZero, ServerUnresolved;
     Database:
         DatabaseConnection, DatabaseAuthentication, DatabasePrivilege, DatabaseReadOnly, DatabaseFull,

@@ -12,6 +12,23 @@ pub struct AddressList {
     /// The open connections to the forwarded ports of all nodes that respond. Absent if no port is forwarded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connections: Option<usize>,
+    /// The stores that stay on one host, in the order of their names.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stores: Vec<StoreStatus>,
+}
+
+/// One of `[stores.NAME]`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct StoreStatus {
+    /// Its name in the settings.
+    pub name: String,
+    /// The node that keeps it, and that has the only copy of its data.
+    pub node: String,
+    /// The loopback addresses at which the app reaches it.
+    pub addresses: Vec<String>,
+    /// The nodes on which one of those does not respond.
+    pub silent_on: Vec<String>,
 }
 
 /// One TCP port.
@@ -22,8 +39,12 @@ pub struct AddressStatus {
     pub port: u16,
     /// Whose it is, in words.
     pub owner: String,
-    /// Whether it works on every node. Otherwise it stops working on this host when the writer moves away.
+    /// Whether it works on every node. Otherwise it does not respond on the nodes of `silent_on`, or, if there are none,
+    /// it stops working on this host when the writer moves away.
     pub on_every_node: bool,
+    /// The nodes on which it should respond, and does not.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub silent_on: Vec<String>,
 }
 
 /// What `handover --test` has shown.

@@ -37,10 +37,13 @@ pub fn routes(
 async fn list_addresses(
     State((site, forwarder)): State<(Arc<SiteWatch>, Arc<Forwarder>)>,
 ) -> Json<AddressList> {
-    let connections = forwarder.cluster_connections().await;
+    let (connections, list) = tokio::join!(
+        forwarder.cluster_connections(),
+        forwarder.survey(site.addresses())
+    );
     Json(AddressList {
         connections,
-        ..site.addresses()
+        ..list
     })
 }
 

@@ -104,6 +104,13 @@ pub(super) async fn test(
         output.document(&response.body)?;
     } else {
         output.text(&describe(&list))?;
+        for store in crate::public::stores(&client).await {
+            let loss = crate::public::loss_of(&store.name, &store.node);
+            output.remark(format_args!(
+                "warning: the test does not cover the loss of a store: {}",
+                Printable::plain(&loss)
+            ));
+        }
     }
     let is_proven = list.items.iter().all(|it| it.causes.is_empty());
     if is_proven && list.return_error.is_none() {

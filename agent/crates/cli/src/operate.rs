@@ -160,6 +160,11 @@ impl Remove {
             Some(false) => Verb::Unregister,
             _ => Verb::Remove,
         };
+        let stores = crate::public::stores(client).await;
+        for store in stores.iter().filter(|store| store.node == *node) {
+            let loss = crate::public::loss_of(&store.name, node);
+            output.remark(format_args!("warning: {}", Printable::plain(&loss)));
+        }
         if let Some(state) = known.and_then(running_state)
             && verb == Verb::Remove
             && !self.yes

@@ -1,8 +1,8 @@
-//! The lines of `status` about the site's addresses and the tests of the standbys.
+//! The lines of `status` about the site's addresses, the stores that stay on one host, and the tests of the standbys.
 
 use std::time::SystemTime;
 
-use basic_agent_api_types::public::{AddressList, AddressStatus, Proof, ProofList};
+use basic_agent_api_types::public::{AddressList, AddressStatus, Proof, ProofList, StoreStatus};
 
 use crate::client::{Client, Target};
 use crate::output::shown;
@@ -11,20 +11,55 @@ use crate::time::age_of;
 /// An older agent lacks both routes, and then there are no lines.
 pub(super) async fn lines(client: &Client) -> String {
     let addresses = client.get(Target::new("/v1/addresses")).await.ok();
-    let addresses = addresses.and_then(|it| describe_addresses(&it.json().ok()?));
+    let list: AddressList = addresses.and_then(|it| it.json().ok()).unwrap_or_default();
+    let stores = list.stores.iter();
+    let stores = stores.map(|store| ("store", Some(describe_store(store))));
     let proofs = client.get(Target::new("/v1/writer/proofs")).await.ok();
     let proofs = proofs.and_then(|it| describe_proofs(&it.json().ok()?, SystemTime::now()));
     let line =
         |(name, text): (&str, Option<String>)| Some(format!("{name:<12} {}\n", shown(&text?)));
-    [("addresses", addresses), ("failover", proofs)]
+    [("addresses", describe_addresses(&list))]
         .into_iter()
+        .chain(stores)
+        .chain([("failover", proofs)])
         .filter_map(line)
         .collect()
 }
 
+/// The stores that stay on one host. An older agent has none.
+pub(super) async fn stores(client: &Client) -> Vec<StoreStatus> {
+    let response = client.get(Target::new("/v1/addresses")).await.ok();
+    let list = response.and_then(|it| it.json::<AddressList>().ok());
+    list.unwrap_or_default().stores
+}
+
+/// What the loss of the keeping host would cost.
+pub(super) fn loss_of(name: &str, node: &str) -> String {
+    format!(
+        "only {node} has the store {name}, and it is in no backup. Without that host, the requests that need it fail, and its data is gone"
+    )
+}
+
+fn describe_store(store: &StoreStatus) -> String {
+    let addresses = store.addresses.join(", ");
+    let state = if store.silent_on.is_empty() {
+        format!("It responds at {addresses} on every node")
+    } else {
+        let nodes = store.silent_on.join(", ");
+        format!("It does not respond at {addresses} on {nodes}")
+    };
+    format!("{}. {state}", loss_of(&store.name, &store.node))
+}
+
 fn describe_addresses(list: &AddressList) -> Option<String> {
+    let (responding, silent): (Vec<_>, Vec<_>) =
+        list.items.iter().partition(|it| it.silent_on.is_empty());
     let (everywhere, only_here): (Vec<_>, Vec<_>) =
-        list.items.iter().partition(|it| it.on_every_node);
+        responding.into_iter().partition(|it| it.on_every_node);
+    let silent = silent.into_iter().map(|it| {
+        let nodes = it.silent_on.join(", ");
+        format!("not responding on {nodes}: port {} ({})", it.port, it.owner)
+    });
     let named = |ports: Vec<&AddressStatus>| {
         let named = ports
             .iter()
@@ -35,7 +70,8 @@ fn describe_addresses(list: &AddressList) -> Option<String> {
         named(everywhere).map(|it| format!("on every node: {it}")),
         named(only_here).map(|it| format!("only while this host is the writer: {it}")),
     ];
-    Some(Vec::from_iter(parts.into_iter().flatten()).join("; ")).filter(|it| !it.is_empty())
+    Some(Vec::from_iter(parts.into_iter().flatten().chain(silent)).join("; "))
+        .filter(|it| !it.is_empty())
 }
 
 fn describe_proofs(list: &ProofList, now: SystemTime) -> Option<String> {
@@ -58,4 +94,33 @@ fn describe_proofs(list: &ProofList, now: SystemTime) -> Option<String> {
         parts.push("`basic-agent handover --test` tries each standby".to_owned());
     }
     Some(parts.join("; ")).filter(|it| !it.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_what_responds_everywhere_is_said_to_be_on_every_node() {
+        let list: AddressList = from_value(json!({
+            "items": [
+                {"port": 80, "owner": "nginx", "on_every_node": true},
+                {"port": 2222, "owner": "the app", "silent_on": ["n2"]},
+            ],
+            "stores": [{"name": "graph", "node": "n1", "addresses": ["127.0.0.1:7687"], "silent_on": ["n2"]}],
+        }))
+        .unwrap();
+        assert_eq!(
+            describe_addresses(&list).unwrap(),
+            "on every node: port 80 (nginx); not responding on n2: port 2222 (the app)"
+        );
+        let store = describe_store(&list.stores[0]);
+        assert!(store.starts_with("only n1 has the store graph"), "{store}");
+        assert!(
+            store.ends_with("does not respond at 127.0.0.1:7687 on n2"),
+            "{store}"
+        );
+    }
 }

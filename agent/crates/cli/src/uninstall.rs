@@ -93,6 +93,9 @@ impl Uninstall {
         for note in &removal.notes {
             output.remark(format_args!("note: {}", shown(note)));
         }
+        for warning in cluster.iter().flat_map(|it| it.lost_stores(role)) {
+            output.remark(format_args!("warning: {}", shown(&warning)));
+        }
         confirm(&lines, self.yes, output)?;
         match (&cluster, role) {
             (Some(cluster), Role::Writer) => cluster.dissolve(output)?,
@@ -202,6 +205,7 @@ impl Cluster {
                 .map(|id| format!("leave {id} as it is; its agent must not run again"))
                 .collect());
         }
+        self.require_own_stores()?;
         // Their triggers would go on filling a table that nobody empties.
         let sinks: SinkList = self.agent.get("/v1/sync/targets")?;
         if let Some(sink) = sinks
@@ -221,6 +225,28 @@ impl Cluster {
                 )
             })
             .collect())
+    }
+
+    /// Refuses to make a plain server of this host while a member has a store that its app needs.
+    fn require_own_stores(&self) -> Result<(), CliError> {
+        for (name, store) in self.agent.loaded.settings().stores {
+            let node = store.node;
+            if self.others.iter().any(|(id, _)| *id == node) {
+                return Err(failure(format!(
+                    "only {node} has the store {name}, so the app would lack it on this host. Nothing was changed\n  next: run `basic-agent handover {node}`, and uninstall there. If that host is lost, run `basic-agent remove {node}` first"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a sentence for each store that the site no longer reaches afterwards.
+    fn lost_stores(&self, role: Role) -> Vec<String> {
+        let stores = self.agent.loaded.settings().stores.into_iter();
+        let is_leaving = role == Role::Standby;
+        let lost = stores.filter(|(_, store)| (store.node == self.own_id) == is_leaving);
+        lost.map(|(name, store)| crate::public::loss_of(&name, &store.node))
+            .collect()
     }
 
     /// Removes the other nodes, so that none takes over when this one stops.

@@ -71,6 +71,9 @@ pub struct ApplicationConfig {
     /// `[databases.NAME]`.
     #[doc(hidden)]
     pub databases: BTreeMap<String, crate::DatabaseConfig>,
+    /// `[stores.NAME]`.
+    #[doc(hidden)]
+    pub stores: BTreeMap<String, crate::StoreSettings>,
     /// `[redis]`.
     pub redis: Option<crate::RedisConfig>,
     /// The jobs, by name.

@@ -60,6 +60,7 @@ mod service;
 mod settings;
 pub mod sink;
 mod sources;
+mod store;
 mod suggestion;
 mod value;
 
@@ -132,6 +133,8 @@ pub use service::{ProcessOverrides, ServiceSettings};
 #[doc(hidden)]
 pub use settings::{DatabaseSettings, DirectorySettings, ProcessSettings, Settings};
 pub use sources::Sources;
+#[doc(hidden)]
+pub use store::StoreSettings;
 pub use suggestion::Hint;
 pub use suggestion::nearest;
 pub use value::{FlagShape, UrlFault, ValueError};

@@ -13,6 +13,7 @@ mod public;
 mod reader;
 mod redis;
 mod sink;
+mod stores;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -84,6 +85,7 @@ impl Config {
         let mut config = reader.config();
         reader.application.compose = reader.compose(&mut config);
         reader.application.databases = reader.databases(&config);
+        reader.application.stores = reader.stores();
         reader.application.deploy = reader.deploy();
         reader.application.public = reader.public();
         if reader.is_witness {
@@ -96,6 +98,7 @@ impl Config {
         let settings = Settings::new(&config, &reader.application);
         reader.check_continuous(&settings);
         reader.check_mirror(&settings);
+        reader.check_stores(&settings);
         let Reader {
             mut problems,
             effective,

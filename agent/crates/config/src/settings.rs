@@ -28,6 +28,8 @@ pub struct Settings {
     pub databases: BTreeMap<String, DatabaseConfig>,
     /// Whether `[database] migrations` is `pause`.
     pub pauses_on_migrations: bool,
+    /// The stores that stay on one host, by name.
+    pub stores: BTreeMap<String, crate::StoreSettings>,
     /// The Redis that the agent runs.
     pub redis: Option<RedisConfig>,
     /// Certificates through ACME, and the redirect to HTTPS.
@@ -123,6 +125,7 @@ impl Settings {
             database: DatabaseSettings::of(config),
             databases: application.databases,
             pauses_on_migrations: application.pauses_on_migrations,
+            stores: application.stores,
             redis: application.redis,
             https: application.https,
             public: application.public,
@@ -222,6 +225,12 @@ impl Settings {
     pub fn forwarded_ports(&self) -> impl Iterator<Item = &crate::ForwardedPort> {
         let services = self.services.values().flat_map(|it| &it.ports);
         self.ports.iter().chain(services)
+    }
+
+    /// The store that has this port, with its name.
+    pub fn store_at(&self, port: u16) -> Option<(&String, &crate::StoreSettings)> {
+        let mut stores = self.stores.iter();
+        stores.find(|(_, store)| store.address_with(port).is_some())
     }
 
     /// Whether any of the site's own addresses works on every node.

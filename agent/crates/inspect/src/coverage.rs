@@ -471,7 +471,9 @@ impl Inspector {
                 .map(|it| it.address.clone()),
         );
         let apps = Vec::from_iter(self.neighbors.iter().map(|it| &it.app).chain([&known.app]));
-        let found = neighbors::find(&known.app.called(&known.usage), &stores, &apps);
+        let mut called = known.app.called(&known.usage);
+        called.retain(|address| !findings::is_kept(&self.settings, address));
+        let found = neighbors::find(&called, &stores, &apps);
         // A person's client of the database is no service.
         self.neighbors.extend(
             found
@@ -511,6 +513,8 @@ impl Inspector {
             let mut next = format!("point every node's app to one {product} server");
             if product == neighbors::MEMCACHED && self.settings.run_on != RunOn::All {
                 next += ", or run it as one of the writer's [services], so that a new writer has no stale entries";
+            } else if let Some(address) = &neighbor.called_at {
+                next += &findings::advice_for_store(&self.settings, product, address);
             }
             let finding = unreplicated(format!("the app's data in {product}"));
             Some(finding.subject(unit).evidence(neighbor.why()).next(next))

@@ -45,17 +45,23 @@ pub(super) fn connection(settings: &Settings, connection: &Connection) -> Option
     let finding = match (service.is_sql(), is_local) {
         // All nodes use the same server.
         (false, false) => return None,
+        (_, true) if is_kept(settings, address) => return None,
         (false, true) if is_relayed(settings, connection) => return None,
         (false, true) if *service == Service::Redis => {
             finding.next("set [redis] url and data_dir on all nodes, or point every node's app to one Redis server")
         }
         (false, true) => finding.next(format!(
-            "point every node's app to one {service} server. [app] run_on = \"writer\" also keeps its data in one place, but a failover loses it"
+            "point every node's app to one {service} server{}",
+            advice_for_store(settings, "mongodb", address)
         )),
         (true, _) if is_configured(settings, connection) => return None,
         (true, true) if settings.database.server().is_some() && settings.compose.is_none() => finding.next(
             "run `basic-agent uninstall` on the writer, and then `basic-agent setup`, which replicates it as a [databases.NAME]. Or point every node's app to one such server",
         ),
+        (true, true) if settings.database.url().is_some() => finding.next(format!(
+            "point every node's app to one {service} server{}",
+            advice_for_store(settings, "database", address)
+        )),
         (true, true) => finding.next("set [database] url to it, with topology = \"primary\""),
         (true, false) => finding.next("if all nodes use it, set [database] url to it, with topology = \"shared\""),
     };
@@ -63,6 +69,23 @@ pub(super) fn connection(settings: &Settings, connection: &Connection) -> Option
         finding
             .subject(address)
             .evidence("the app has connected to it"),
+    )
+}
+
+/// Whether one of `[stores.NAME]` has this address's port.
+pub(super) fn is_kept(settings: &Settings, address: &Address) -> bool {
+    matches!(address, Address::Ip(own) if settings.store_at(own.port()).is_some())
+}
+
+/// The end of a sentence that offers to keep a store on its host. It is empty for an address that cannot be forwarded.
+pub(super) fn advice_for_store(settings: &Settings, name: &str, address: &Address) -> String {
+    if !matches!(address, Address::Ip(own) if own.ip().is_loopback()) {
+        return String::new();
+    }
+    let node = settings.node.id.as_ref().map_or("NODE", |id| id.as_str());
+    let address = unmanaged::quoted(address.to_string().as_ref());
+    format!(
+        ", or keep it on this host and forward its port from the others, with `sudo basic-agent configure --set stores.{name}.node={node} --set stores.{name}.addresses={address}`"
     )
 }
 

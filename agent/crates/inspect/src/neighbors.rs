@@ -14,9 +14,11 @@ const BROKERS: [&str; 4] = ["basic-agent", "pgbouncer", "proxysql", "systemd"];
 const NEIGHBORS_MAX: usize = 32;
 pub(crate) const MEMCACHED: &str = "memcached";
 /// A container engine hides the program behind a published port.
-const USUAL_PORTS: [(u16, &str); 7] = [
+const USUAL_PORTS: [(u16, &str); 9] = [
     (5672, "rabbitmq"),
     (5984, "couchdb"),
+    (7474, "neo4j"),
+    (7687, "neo4j"),
     (7700, "meilisearch"),
     (8108, "typesense"),
     (8983, "solr"),
@@ -126,6 +128,20 @@ impl Neighbor {
     pub(crate) fn stateful_product(&self) -> Option<&'static str> {
         let programs = Vec::from_iter(self.app.family.iter().map(|it| &*it.name));
         stateful_product(self.unit.as_deref()?, &programs, self.called_at.as_ref()?)
+    }
+
+    /// Its product, if that is known to keep data which the app cannot rebuild. Unlike a cache, it must not run twice.
+    pub fn store_product(&self) -> Option<&'static str> {
+        let programs = Vec::from_iter(self.app.family.iter().map(|it| &*it.name));
+        let address = self.called_at.as_ref()?;
+        let unit = self.unit.as_deref().unwrap_or_default();
+        // A container engine hides a database server too.
+        let contained = match Service::usually_at(address).filter(|_| !self.can_be_inspected()) {
+            Some(Service::Mongo) => Some("mongod"),
+            _ => None,
+        };
+        let product = contained.or_else(|| stateful_product(unit, &programs, address));
+        product.filter(|product| *product != MEMCACHED)
     }
 
     /// Whether the paths that it uses are this host's.

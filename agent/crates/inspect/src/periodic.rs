@@ -137,6 +137,11 @@ impl Inspections {
             let open = open
                 .take(FINDINGS_MAX)
                 .map(|it| format!("{} on {}, which no setting covers", it.place, self.node));
+            let stores = self.settings.borrow().settings().stores.into_iter();
+            let open =
+                open.chain(stores.map(|(name, store)| {
+                    format!("the store {name}, which stays on {}", store.node)
+                }));
             // The next result tries again.
             if let Err(error) =
                 unreplicated::publish(&records, &cluster, &Vec::from_iter(open)).await

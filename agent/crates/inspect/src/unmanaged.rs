@@ -61,7 +61,8 @@ pub(super) fn findings(
     lines: &[Line],
     neighbors: &[&Neighbor],
 ) -> Vec<Finding> {
-    let managed = settings.units();
+    let mut managed = settings.units();
+    managed.extend(settings.stores.values().flat_map(|it| it.unit.as_deref()));
     let mut findings = Vec::new();
     for unit in units.iter().filter(|it| !managed.contains(&&*it.name)) {
         let neighbor = neighbors

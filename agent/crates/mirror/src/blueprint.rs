@@ -34,7 +34,7 @@ pub struct Blueprint {
     pub users: BTreeMap<String, User>,
     /// Their groups, each with those of them that are its further members.
     pub groups: BTreeMap<String, BTreeSet<String>>,
-    /// The services that start at boot.
+    /// The services that start at boot, except the stores, which must run on one host only.
     pub enabled: BTreeSet<String>,
     /// The index of the mirror's snapshot.
     pub trees: Blob,
@@ -149,6 +149,10 @@ impl Blueprint {
         directories.directories.extend(
             of_programs.filter(|path| !matches!(file_name(path), "" | "journal" | "basic-agent")),
         );
+        let is_store = |unit: &String| {
+            let mut stores = settings.stores.values();
+            stores.any(|store| store.unit.as_ref() == Some(unit))
+        };
         Ok(Self {
             description: Description::of(settings)?,
             users,
@@ -156,6 +160,7 @@ impl Blueprint {
             enabled: entries(&Path::new(UNIT_DIRECTORY).join("multi-user.target.wants"))
                 .iter()
                 .map(|path| file_name(path).to_owned())
+                .filter(|unit| !is_store(unit))
                 .collect(),
             trees,
             package_sources: capture(Scope {

@@ -240,7 +240,7 @@ impl Program {
     }
 }
 
-/// The places that other parts of the agent replicate, or that are the agent's own.
+/// The places that other parts of the agent replicate, or that are the agent's own or a store's.
 pub(crate) fn managed_paths(settings: &Settings) -> BTreeSet<PathBuf> {
     let mut paths = BTreeSet::from_iter(settings.directories.paths.values().cloned());
     paths.insert(settings.node.data_dir.clone());
@@ -250,6 +250,7 @@ pub(crate) fn managed_paths(settings: &Settings) -> BTreeSet<PathBuf> {
             .map(|server| server.data_dir.clone()),
     );
     paths.extend(settings.redis.iter().map(|redis| redis.data_dir.clone()));
+    paths.extend(settings.stores.values().flat_map(|own| own.paths.clone()));
     if let Some(compose) = &settings.compose {
         // The rest of a server's volume has the placeholders that the agent has put there.
         let of_servers = paths

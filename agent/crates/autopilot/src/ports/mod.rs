@@ -7,11 +7,15 @@
 //! The bytes are not parsed, so TLS stays the service's own. `relay` copies them, and ends a connection between two
 //! exchanges when its service or this agent is about to stop. With `passthrough`, the service also sees the client's own
 //! address, through a `transparent` socket. [`sampling`] judges a release whose responses the proxy does not see.
+//!
+//! `stores` forwards the ports of the stores that stay on one host. `survey` finds out on which nodes a port responds.
 
 mod clients;
 mod passthrough;
 pub(crate) mod relay;
 pub mod sampling;
+mod stores;
+mod survey;
 mod transparent;
 
 use std::collections::BTreeMap;
@@ -23,7 +27,7 @@ use std::{fmt, io};
 use basic_agent_api_types::app_reason::AppReason;
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::PublicConfig;
-use basic_agent_config::{ForwardedPort, Settings};
+use basic_agent_config::{ForwardedPort, Settings, StoreSettings};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::os::addresses;
 use basic_agent_control::rpc::Rpc;
@@ -105,6 +109,9 @@ pub struct Forwarder {
     containers: tokio::sync::Mutex<BTreeMap<u16, passthrough::Located>>,
     /// The ports that cannot be bound, each with the cause and since when.
     closed: Mutex<BTreeMap<u16, (String, Instant)>>,
+    stores: BTreeMap<String, StoreSettings>,
+    /// The stores that this node does not reach, each with the cause and since when.
+    silent_stores: Mutex<BTreeMap<String, (String, Instant)>>,
 }
 
 /// What is known about a client's connection.
@@ -161,6 +168,13 @@ impl Forwarder {
             containers: tokio::sync::Mutex::default(),
             permits: Arc::new(Semaphore::new(CONNECTIONS_MAX as usize)),
             closed: Mutex::default(),
+            stores: settings.stores.clone(),
+            silent_stores: Mutex::default(),
+        });
+        let asked = Arc::downgrade(&this);
+        this.parts.rpc.handle(survey::METHOD, move |ports| {
+            let this = crate::rollout::running(&asked);
+            async move { this?.report(ports).await.map_err(|error| error.to_string()) }
         });
         let asked = Arc::downgrade(&this);
         this.parts.rpc.handle(passthrough::RETIRE, move |()| {
@@ -237,12 +251,15 @@ impl Forwarder {
             .map(|(it, service)| (it.port, service.title()))
     }
 
-    /// Connects a peer's client at `from` to the service of this node that has `port`.
+    /// Connects a peer's client at `from` to the service or the store of this node that has `port`.
     pub async fn connect_for_peer(
         self: Arc<Self>,
         port: u16,
         from: Option<IpAddr>,
     ) -> io::Result<Box<dyn Stream>> {
+        if let Some((_, store, address)) = self.store_at(port) {
+            return self.admit_to_store(store, address, from).await;
+        }
         let (near, mut far) = duplex(relay::CHUNK);
         let ending = relay::Ending::default();
         let failure = ending.0.clone();
@@ -366,20 +383,7 @@ impl Forwarder {
     ) {
         let listener = self.bind(address, new_socket).await;
         loop {
-            // The stores must not run out of descriptors, so further clients wait in the kernel's queue.
-            let claim = || Claim::descriptor(self.parts.resources.clone());
-            let Some(descriptors) = claim().zip(claim()) else {
-                sleep(RETRY_INTERVAL).await;
-                continue;
-            };
-            let client = match listener.accept().await {
-                Ok((client, _)) => client,
-                Err(error) => {
-                    debug!(%error, %address, "connection not accepted");
-                    sleep(RETRY_INTERVAL).await;
-                    continue;
-                }
-            };
+            let (client, descriptors) = self.accept(&listener).await;
             let Ok(permit) = self.permits.clone().acquire_owned().await else {
                 return;
             };
@@ -390,6 +394,21 @@ impl Forwarder {
                 }
                 drop((permit, descriptors));
             });
+        }
+    }
+
+    /// Returns a client, with the descriptors for both of its connections.
+    async fn accept(&self, listener: &TcpListener) -> (TcpStream, impl Send + use<>) {
+        loop {
+            // The stores must not run out of descriptors, so further clients wait in the kernel's queue.
+            let claim = || Claim::descriptor(self.parts.resources.clone());
+            if let Some(descriptors) = claim().zip(claim()) {
+                match listener.accept().await {
+                    Ok((client, _)) => return (client, descriptors),
+                    Err(error) => debug!(%error, ?listener, "connection not accepted"),
+                }
+            }
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -578,6 +597,12 @@ impl Monitored for Forwarder {
             .iter()
             .filter(|(_, (_, since))| since.elapsed() > BIND_GRACE);
         let finding = |(port, (cause, _)): (&u16, &(String, Instant))| {
+            let next = match self.store_at(*port) {
+                Some((name, ..)) => format!(
+                    "stop and disable that program. If it is a second copy of the store {name}, the app has used it on this host, so move its data to the cluster's store"
+                ),
+                None => "stop that program, or remove the port from the settings. The agent keeps trying".to_owned(),
+            };
             Finding::error(
                 Kind::PortTaken,
                 format!("{node} cannot forward port {port}"),
@@ -588,9 +613,9 @@ impl Monitored for Forwarder {
             .evidence(format!(
                 "`sudo ss -ltnp 'sport = :{port}'` on that host names the program that has it"
             ))
-            .next("stop that program, or remove the port from the settings. The agent keeps trying")
+            .next(next)
         };
-        lasting.map(finding).collect()
+        lasting.map(finding).chain(self.store_findings()).collect()
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {

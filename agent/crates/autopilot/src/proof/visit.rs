@@ -51,6 +51,7 @@ impl Proofs {
                 Err(cause) => causes.push(cause),
             }
         }
+        causes.extend(self.parts.forwarder.check_stores().await);
         if !causes.is_empty() {
             return Err(causes);
         }

@@ -29,6 +29,7 @@ mod route;
 pub(super) mod scaling;
 pub(super) mod service;
 pub(super) mod sink;
+pub(super) mod stores;
 pub(super) mod sync;
 pub(super) mod traces;
 
@@ -80,13 +81,14 @@ pub static KEYS: &[&dyn AnyKey] = &{
 };
 
 /// All families, in display order.
-pub(super) static FAMILIES: [&Family; 9] = [
+pub(super) static FAMILIES: [&Family; 10] = [
     &databases::DATABASES,
     &COLLECTIONS,
     &ROUTES,
     &files::FILES,
     &sink::SINKS,
     &service::SERVICES,
+    &stores::STORES,
     &job::JOBS,
     &alerts::RULES,
     &alerts::RECEIVERS,

@@ -12,6 +12,7 @@ mod routes;
 mod secrets;
 mod settings;
 mod spellings;
+mod stores;
 
 use std::ffi::OsString;
 use std::fs;

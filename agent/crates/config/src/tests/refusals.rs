@@ -69,7 +69,7 @@ fn an_unknown_table_is_refused_with_a_suggestion() {
     file_is_refused(
         "zebra = { a = 1 }\n",
         &[
-            "agent.toml:1:1: [zebra]: unknown table; the tables are [node], [peer], [gossip], [app], [database], [redis], [api], [proxy], [replication], [sync], [backup], [scaling], [events], [log], [alerts], [traces], [deploy], [compose], [public], [databases], [collections], [routes], [files], [sinks], [services], [jobs], [alert_rules], [alert_receivers]",
+            "agent.toml:1:1: [zebra]: unknown table; the tables are [node], [peer], [gossip], [app], [database], [redis], [api], [proxy], [replication], [sync], [backup], [scaling], [events], [log], [alerts], [traces], [deploy], [compose], [public], [databases], [collections], [routes], [files], [sinks], [services], [stores], [jobs], [alert_rules], [alert_receivers]",
         ],
     );
 }

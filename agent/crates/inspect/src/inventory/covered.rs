@@ -1,4 +1,4 @@
-//! The paths that the settings replicate, or that are the agent's own.
+//! The paths that the settings replicate, or that are the agent's own or a store's.
 
 use std::path::{Path, PathBuf};
 
@@ -43,7 +43,8 @@ impl Covered {
             .chain(&settings.peer.secret_file)
             .chain(&settings.backup.dir)
             .chain(&settings.proxy.access_log)
-            .chain(&settings.log_store.files);
+            .chain(&settings.log_store.files)
+            .chain(settings.stores.values().flat_map(|store| &store.paths));
         let trees = (stores.iter().map(|(path, _)| *path)).chain(own.map(PathBuf::as_path));
         let ignore = settings.directories.ignore.clone();
         let is_ignored = |path: &&PathBuf| {

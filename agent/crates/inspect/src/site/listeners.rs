@@ -171,6 +171,7 @@ pub fn addresses(
             port,
             owner,
             on_every_node,
+            silent_on: Vec::new(),
         };
         all.entry(port).or_insert(SiteAddress { status, is_entry });
     };

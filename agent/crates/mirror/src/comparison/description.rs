@@ -58,6 +58,9 @@ pub(super) struct Places {
     pub(super) excluded: BTreeSet<PathBuf>,
     /// The users that its programs run as.
     pub(super) accounts: BTreeSet<String>,
+    /// The packages of the stores, which only one host needs.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) store_packages: BTreeSet<String>,
 }
 
 impl Description {
@@ -97,6 +100,13 @@ impl Description {
             };
         }
         let states = text(APT_STATES)?;
+        let mut packages = text(DPKG_STATUS)?
+            .map(|status| packages::parse(&status, states.as_deref().unwrap_or("")));
+        for (name, package) in packages.iter_mut().flatten() {
+            if places.store_packages.contains(name) {
+                package.role = packages::Role::Other;
+            }
+        }
         let users = basic_os::account::Names::users();
         Ok(Self {
             accounts: places
@@ -109,8 +119,7 @@ impl Description {
             system: text("/etc/os-release")?.map(|text| release(&text)),
             time_zone: time_zone()?,
             locales: locales()?,
-            packages: text(DPKG_STATUS)?
-                .map(|status| packages::parse(&status, states.as_deref().unwrap_or(""))),
+            packages,
             places,
             files,
         })
@@ -141,6 +150,9 @@ impl Places {
                 .collect(),
             excluded: programs::managed_paths(settings),
             accounts,
+            store_packages: (settings.stores.values())
+                .filter_map(|store| store.package.clone())
+                .collect(),
         };
         for program in others {
             places.files.extend(

@@ -236,7 +236,7 @@ fn digests(settings: BTreeMap<Key, String>) -> BTreeMap<String, String> {
             | ["gossip", "interval"]
             | [
                 "jobs" | "deploy" | "alerts" | "alert_rules" | "alert_receivers" | "routes"
-                | "collections",
+                | "collections" | "stores",
                 ..,
             ] => {
                 digests.insert(key.join("."), digest());

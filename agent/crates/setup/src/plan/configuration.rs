@@ -3,6 +3,7 @@
 //! The values may be secrets. Only paths that exist and the addresses of databases leave this module.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use crate::inspect::app::{App, Usage};
@@ -234,6 +235,13 @@ impl Configuration {
             .filter_map(|(_, url)| local_address(url))
     }
 
+    /// The loopback addresses in its URLs of any scheme, such as `bolt://localhost:7687`.
+    pub(super) fn loopback_addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        let entries = self.entries.iter();
+        let direct = entries.filter(|(name, _)| !name.to_ascii_lowercase().contains("proxy"));
+        direct.filter_map(|(_, url)| loopback_address(url))
+    }
+
     /// The names in settings such as `ALLOWED_HOSTS`.
     pub(super) fn host_names(&self) -> impl Iterator<Item = String> {
         let is_about_hosts = |(name, _): &&(String, String)| {
@@ -270,6 +278,27 @@ impl Configuration {
             || self.selects_database(name)
             || (self.urls().iter()).any(|url| url.endpoint().is_some_and(|it| it.name == name))
     }
+}
+
+fn loopback_address(url: &str) -> Option<SocketAddr> {
+    const USUAL_PORTS: [(&str, u16); 6] = [
+        ("amqp", 5672),
+        ("bolt", 7687),
+        ("mongodb", 27017),
+        ("mysql", 3306),
+        ("neo4j", 7687),
+        ("postgres", 5432),
+    ];
+    let (scheme, rest) = url.trim_start_matches("jdbc:").split_once("://")?;
+    let host = rest.rsplit('@').next()?.split(['/', '?', ',']).next()?;
+    let host = host.replace("localhost", &Ipv4Addr::LOCALHOST.to_string());
+    let address = host.parse::<SocketAddr>().ok().or_else(|| {
+        let ip: IpAddr = host.trim_matches(['[', ']']).parse().ok()?;
+        let mut usual = USUAL_PORTS.into_iter();
+        let (_, port) = usual.find(|(name, _)| scheme.starts_with(name))?;
+        Some(SocketAddr::new(ip, port))
+    });
+    address.filter(|address| address.ip().is_loopback())
 }
 
 /// Relative paths are in `directory`.
@@ -359,6 +388,20 @@ mod tests {
         }
         for line in ["# data = /srv", "// data = /srv", "", "[data]"] {
             assert_eq!(parse_line(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_url_of_any_scheme_leads_to_its_loopback_address() {
+        for (url, expected) in [
+            ("bolt://localhost:7000", Some("127.0.0.1:7000")),
+            ("mongodb://shop:pw@127.0.0.1/shop", Some("127.0.0.1:27017")),
+            ("http://[::1]:9200/_search", Some("[::1]:9200")),
+            ("http://localhost/", None),
+            ("bolt://10.0.0.1:7687", None),
+        ] {
+            let found = loopback_address(url).map(|address| address.to_string());
+            assert_eq!(found.as_deref(), expected, "{url}");
         }
     }
 

@@ -12,7 +12,7 @@ use super::observe::Observed;
 use super::server::LocalServer;
 use super::{Error, Request, Result, refuse, units};
 use crate::inspect::service::Server;
-use crate::inspect::sockets;
+use crate::inspect::sockets::{self, Address};
 
 pub(super) const FAMILY: &str = "databases";
 const NAME_CHARS_MAX: usize = 32;
@@ -40,11 +40,30 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, programs: &[&Observed])
             let address = used.address.to_string();
             if !request.dismisses(&address) {
                 plan.attempt(|plan| {
-                    take_over(plan, request, &used, program)
+                    take_over_or_keep(plan, request, &used, program)
                         .map_err(|error| with_way_out(error, &address))
                 });
             }
         }
+    }
+}
+
+/// A server that cannot be replicated stays on this host, if its address can be forwarded.
+fn take_over_or_keep(
+    plan: &mut Plan,
+    request: &Request,
+    used: &Used,
+    program: &Observed,
+) -> Result<()> {
+    let outcome = plan.tentatively(|plan| take_over(plan, request, used, program));
+    match (&outcome, &used.server, &used.address) {
+        (Err(Error::Refused { what, .. }), Some(server), Address::Ip(address))
+            if address.ip().is_loopback() =>
+        {
+            let why = format!("it cannot be replicated until this is corrected: {what}");
+            super::stores::keep_server(plan, request, server, &used.address, &why)
+        }
+        _ => outcome,
     }
 }
 

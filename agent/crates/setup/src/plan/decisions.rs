@@ -120,6 +120,29 @@ impl Plan {
         self.obstacles.note(outcome)
     }
 
+    /// Makes a decision about a database server. If it fails, the plan is as it was before.
+    pub(super) fn tentatively(
+        &mut self,
+        decide: impl FnOnce(&mut Self) -> Result<()>,
+    ) -> Result<()> {
+        let settings = self.settings.clone();
+        let secrets = self.secrets.clone();
+        let accounts = self.accounts.len();
+        let server_units = self.server_units.clone();
+        let processes = self.processes.clone();
+        let found = self.found.len();
+        let notes = self.notes.len();
+        decide(self).inspect_err(|_| {
+            self.settings = settings;
+            self.secrets = secrets;
+            self.accounts.truncate(accounts);
+            self.server_units = server_units;
+            self.processes = processes;
+            self.found.truncate(found);
+            self.notes.truncate(notes);
+        })
+    }
+
     /// The user who gets a directory that is missing here.
     pub(crate) fn owner_of(&self, directory: &Path) -> Option<&str> {
         let user = self
@@ -168,7 +191,7 @@ impl Plan {
             .collect()
     }
 
-    /// A name like `wanted` for a new job or service. `None` if the family is full.
+    /// A name like `wanted` for a new job, service or store. `None` if the family is full.
     pub(super) fn free_name(&self, family: &str, wanted: &str) -> Option<String> {
         const TABLES_MAX: usize = 64;
         const STEM_MAX: usize = 56;
@@ -186,7 +209,7 @@ impl Plan {
                     .get(family)
                     .is_some_and(|it| it.get(name).is_some())
             };
-            name != "app" && !["jobs", "services"].iter().any(is_in)
+            name != "app" && !["jobs", "services", "stores"].iter().any(is_in)
         };
         let numbered = (2..).map(|number| format!("{stem}-{number}"));
         let mut names = [stem.clone()].into_iter().chain(numbered);

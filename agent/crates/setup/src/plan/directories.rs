@@ -124,6 +124,7 @@ pub(super) fn decide(
         .flat_map(|it| &it.files.locks)
         .filter(|path| names::is_lock(path));
     local.extend(locks.chain([&request.file]).cloned());
+    local.extend(super::stores::paths(plan));
     let has_pages = plan.get("app", "run_on") == Some("writer")
         && plan.get("database", "data_dir").is_none()
         && plan.get("database", "topology") != Some("per-node");

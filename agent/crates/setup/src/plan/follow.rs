@@ -71,6 +71,7 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
         None => follow_app(&mut plan, request, choices)?,
     };
     plan.attempt(|plan| check_data_is_own(plan, request, choices));
+    plan.attempt(|plan| super::stores::follow(plan, request));
     plan.found_placement(AS_CLUSTER);
     // The units and the crontab lines are known by now, so they are still disabled.
     if is_rehearsal {

@@ -87,6 +87,14 @@ impl Group {
         workers.flat_map(|it| it.family).collect()
     }
 
+    /// Whether a program that the app calls is a part of the app.
+    pub(super) fn owns(&self, neighbor: &Neighbor, observed: &Observed) -> bool {
+        match &neighbor.unit {
+            Some(name) => (self.units.iter()).any(|it| it.name == *name && self.is_certain(it)),
+            None => neighbor.app.user() == observed.app.user(),
+        }
+    }
+
     /// `init`: plans the services and jobs. Returns the programs whose files belong to the app too.
     pub(super) fn decide(
         mut self,
@@ -103,6 +111,7 @@ impl Group {
         self.marks.databases.extend(file.map(str::to_owned));
         let mut called = observed.app.called(&observed.usage);
         called.extend(observed.configuration.local_addresses());
+        called.retain(|address| !super::stores::is_kept(plan, address));
         let neighbors =
             neighbors::find(&called, &stores(plan, request, observed), &[&observed.app]);
         for neighbor in neighbors
@@ -123,7 +132,9 @@ impl Group {
         let mut siblings = Vec::new();
         for unit in &self.units {
             let is_own = self.marks.unit.as_ref() == Some(&unit.name);
-            if is_own || request.dismisses(&unit.name) || plan.server_units.contains(&unit.name) {
+            let is_server = plan.server_units.contains(&unit.name)
+                || super::stores::with_unit(plan, &unit.name).is_some();
+            if is_own || request.dismisses(&unit.name) || is_server {
                 continue;
             }
             let neighbor = neighbors

@@ -3,6 +3,7 @@
 //! - `observe`, `client`, `configuration`: look at the app.
 //! - `health`, `launch`, `database`, `databases`, `redis`, `directories`, `recipe`: each decides its settings. `server` and `account` talk to a database server.
 //! - `group`, `crontab`: the app's workers, timers, sibling services and crontab lines.
+//! - `stores`: the services whose data cannot be replicated, and that stay on this host.
 //! - `compose`: all of that for a Compose project.
 //! - `follow`: for `join` and `init --recover`, fits the cluster's settings to this host instead.
 //! - `public`: adds the site's own addresses and its web server.
@@ -32,12 +33,14 @@ mod redis;
 mod server;
 mod server_variables;
 pub mod snapshot;
+mod stores;
 
 use std::path::{Path, PathBuf};
 
 use crate::inspect::app::Hidden;
 use crate::inspect::containers;
 use crate::inspect::coverage::{Inspector, is_dismissed};
+use crate::inspect::neighbors::Neighbor;
 use crate::inspect::service::Service;
 use basic_agent_backup::restore::{Purpose, Recovery};
 use basic_agent_config::{Config, FlagValue, KEYS, SET};
@@ -218,10 +221,21 @@ fn first_node(request: &Request) -> Result<Plan> {
         health::check_strength(&mut plan, request, &client, observed);
     }
     if let Some((observed, group)) = observed.as_ref().zip(group) {
+        let is_apps = |neighbor: &_| group.owns(neighbor, observed);
+        plan.attempt(|plan| stores::decide(plan, request, &[observed], &is_apps));
         let siblings = plan.attempt(|plan| group.decide(plan, request, observed));
         let siblings = siblings.unwrap_or_default();
         let programs = Vec::from_iter([observed].into_iter().chain(&siblings));
         databases::decide(&mut plan, request, &programs);
+        // After a refusal, it is unknown which servers and services the agent would run.
+        if plan.obstacles.is_empty() {
+            let is_apps = |neighbor: &Neighbor| {
+                let user = neighbor.app.user();
+                !neighbor.is_infrastructure && programs.iter().any(|it| it.app.user() == user)
+            };
+            plan.attempt(|plan| stores::decide(plan, request, &programs, &is_apps));
+            plan.attempt(|plan| stores::decide_servers(plan, request, &programs));
+        }
         plan.attempt(|plan| directories::decide(plan, request, observed, &siblings, &recipe));
         if observed.app.front.is_none() && !request.has("proxy.buffer_request_bodies") {
             plan.set("proxy", "buffer_request_bodies", true);

@@ -80,8 +80,8 @@ impl Kept {
         kept.retain(
             |key, _| match (key[0].as_str(), key.get(1).map(String::as_str)) {
                 ("database" | "redis", Some(name)) => !SERVER_KEYS.contains(&name),
-                // The further servers are found anew, and may get other names.
-                ("databases", _) => false,
+                // The further servers and the stores are found anew, and may get other names.
+                ("databases" | "stores", _) => false,
                 // The app may be started in another way by now, and the other nodes are gone.
                 ("app", Some("unit" | "command")) | ("peer", Some("seeds")) | ("compose", _) => {
                     false

@@ -19,6 +19,7 @@ interface Address {
   port: number;
   owner: string;
   on_every_node: boolean;
+  silent_on?: string[];
 }
 
 const expiry = ({ expires }: Certificate) => (expires ? Date.parse(expires) : 0);
@@ -70,12 +71,16 @@ export function Addresses({ node }: { node: string }) {
   return (
     <Reading label="Ports" from={addresses}>
       {({ items }) =>
-        items.map(({ port, owner, on_every_node: isEverywhere }) => (
+        items.map(({ port, owner, on_every_node: isEverywhere, silent_on: silent }) => (
           <span key={port} title={visible(owner)}>
             <strong>
               <Figure warn={!isEverywhere}>{port}</Figure>
             </strong>
-            <small>{isEverywhere ? t("on every node") : t("only while {0} is the writer", node)}</small>
+            {silent ? (
+              <small>{t("not responding on {0}", silent.join(", "))}</small>
+            ) : (
+              <small>{isEverywhere ? t("on every node") : t("only while {0} is the writer", node)}</small>
+            )}
           </span>
         ))
       }

@@ -166,8 +166,8 @@ impl SiteWatch {
     pub fn addresses(&self) -> AddressList {
         let items = self.all(&self.settings()).into_iter().map(|it| it.status);
         AddressList {
-            connections: None,
             items: items.collect(),
+            ..AddressList::default()
         }
     }
 
