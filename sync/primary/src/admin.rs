@@ -82,6 +82,28 @@ pub async fn installed_version(config: Config) -> Result<String> {
     Ok(engine::open(&Arc::new(config)).await?.version().to_owned())
 }
 
+/// What a server's data directory holds.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct StoredData {
+    /// It has a table of a user's.
+    pub has_tables: bool,
+    /// It is, or has been, part of a cluster.
+    pub is_member: bool,
+}
+
+/// Reads the data directory, on which a server may be running.
+///
+/// # Errors
+/// If the server or its data directory cannot be used.
+pub async fn stored_data(config: Config) -> Result<StoredData> {
+    let engine = engine::open(&Arc::new(config)).await?;
+    Ok(StoredData {
+        has_tables: engine.contents()? == Contents::Tables,
+        is_member: engine.directory().member()?.is_some(),
+    })
+}
+
 /// The PostgreSQL extensions that the databases at the URL's address use.
 ///
 /// # Errors

@@ -54,7 +54,7 @@ use tokio::time::{sleep_until, timeout};
 
 pub use admin::{examine, shell, uninstall};
 #[doc(hidden)]
-pub use admin::{installed_version, missing_extensions, used_extensions};
+pub use admin::{StoredData, installed_version, missing_extensions, stored_data, used_extensions};
 pub use backup::drill::{Checked, check_dump, check_sqlite};
 #[doc(hidden)]
 pub use backup::empty_server::try_server;

@@ -55,9 +55,10 @@ pub(super) fn connection(settings: &Settings, connection: &Connection) -> Option
             advice_for_store(settings, "mongodb", address)
         )),
         (true, _) if is_configured(settings, connection) => return None,
-        (true, true) if settings.database.server().is_some() && settings.compose.is_none() => finding.next(
-            "run `basic-agent uninstall` on the writer, and then `basic-agent setup`, which replicates it as a [databases.NAME]. Or point every node's app to one such server",
-        ),
+        (true, true) if settings.database.server().is_some() && settings.compose.is_none() => finding.next(format!(
+            "run {} on the writer, whose data becomes the cluster's. Or point every node's app to one such server",
+            unmanaged::configure("--add-database", &unmanaged::quoted(address.to_string().as_ref()))
+        )),
         (true, true) if settings.database.url().is_some() => finding.next(format!(
             "point every node's app to one {service} server{}",
             advice_for_store(settings, "database", address)

@@ -269,7 +269,7 @@ fn any_port(to: SocketAddr) -> SocketAddr {
     SocketAddr::new(listen_for(to).ip(), 0)
 }
 
-fn measure(settings: &Settings) -> Survey {
+pub(crate) fn measure(settings: &Settings) -> Survey {
     let server = settings.database.server().map(|it| it.data_dir.as_path());
     let directories = settings.directories.paths.iter();
     let access = |path: &Path| NamedAccess::of_directory(&path.metadata().ok()?, path).ok();

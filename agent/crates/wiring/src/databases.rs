@@ -3,6 +3,7 @@
 //! So one server's failure stops no other. The node that is the writer of `[database]` takes the others' roles over
 //! whenever it can, because the app's queries are fastest there.
 
+mod source;
 mod votes;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,8 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+pub use self::source::AWAITED_SOURCE_FILE;
+use self::source::AwaitedSource;
 use self::votes::Votes;
 use crate::primary::OpenedPrimary;
 use crate::{adoption, database, pause};
@@ -60,6 +63,8 @@ pub struct Server {
     pub database: Database,
     pub primary: Primary,
     voter: Voter,
+    /// `configure` is adding it, and it has no writer until the last node has restarted.
+    awaits_source: bool,
 }
 
 /// The parts of the agent that the servers use.
@@ -138,7 +143,8 @@ impl Databases {
 
     /// Waits, for a limited time, until the app can use every server.
     pub async fn started(&self) {
-        let starts = self.iter().map(|(name, server)| async move {
+        let expected = self.iter().filter(|(_, server)| !server.awaits_source);
+        let starts = expected.map(|(name, server)| async move {
             if timeout(START_MAX, server.database.started()).await.is_err() {
                 warn!(name, "going on without this database, which is not ready");
             }
@@ -243,8 +249,12 @@ impl Server {
             adoption::task_below(data_dir, settings, database.clone(), Some(primary.clone()));
         let running = opened.run(parts.address, parts.records.clone(), None);
         let pausing = pause::follow(parts.records.clone(), voter.clone());
+        let source = AwaitedSource::find(settings);
+        let awaits_source = source.is_some();
+        let awaiting = source::hold(source, primary.clone());
         let server = Self {
             name: name.to_owned(),
+            awaits_source,
             database,
             primary,
             voter,
@@ -256,6 +266,7 @@ impl Server {
                 () = working => {}
                 () = adopting => {}
                 () = pausing => {}
+                () = awaiting => {}
                 () = following => {}
             }
         };

@@ -1,6 +1,7 @@
 //! `configure`: reads a change from the flags or from an editor, and has `rollout` bring it to the nodes.
 
 mod rollout;
+mod server;
 
 use std::io::{IsTerminal as _, stdin};
 
@@ -46,6 +47,11 @@ pub(super) struct Configure {
     /// Turn the mirror on, and give all hosts this host's code and settings. Run it on the host whose files are right.
     #[arg(long, conflicts_with_all = ["set", "add", "unset", "copy", "local", "public"])]
     mirror: bool,
+    /// Replicate another database server, which has this port, address or URL on this host. Run it on the writer, whose
+    /// data becomes the cluster's.
+    #[arg(long, value_name = "ADDRESS")]
+    #[arg(conflicts_with_all = ["set", "add", "unset", "copy", "local", "public", "mirror"])]
+    add_database: Option<String>,
     /// Change only this node.
     #[arg(long)]
     local: bool,
@@ -84,6 +90,9 @@ impl Configure {
                 self.yes || !stdin().is_terminal(),
             )
             .execute(environment, output);
+        }
+        if let Some(given) = &self.add_database {
+            return self.add_server(given, environment, output);
         }
         if let Some(mode) = self.public {
             return self.make_public(mode, environment, output);

@@ -3,6 +3,7 @@
 //!
 //! The writer comes last, so that it hands over only once, and to a node that has the new settings.
 
+use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -52,6 +53,20 @@ pub(super) struct Rollout<'a> {
     /// Whether any running node lacks the change.
     has_work: bool,
     first_leads: bool,
+    /// The nodes with data that are down, or that do not apply the changes of other hosts.
+    absent: Vec<String>,
+    takeover: Cell<Takeover>,
+}
+
+/// How far a change that adds a database server has come.
+#[derive(Clone, Copy, PartialEq)]
+enum Takeover {
+    /// The change adds none.
+    None,
+    /// Only this host has the data.
+    Pending,
+    /// Another node may have newer rows by now, so the change is no longer taken back.
+    Done,
 }
 
 struct Cluster {
@@ -111,6 +126,8 @@ impl<'a> Rollout<'a> {
             left_out: Vec::new(),
             has_work: false,
             first_leads: false,
+            absent: Vec::new(),
+            takeover: Cell::new(Takeover::None),
             connector,
             turn: TurnRequest::new(Purpose::Settings, COVER_MAX),
         };
@@ -136,9 +153,14 @@ impl<'a> Rollout<'a> {
                     "{}: it is down, and follows when it returns",
                     shown(&id)
                 ));
+                this.absent.push(id);
                 continue;
             };
-            match cluster.ask(address, &Request::Check(cluster.change.clone())) {
+            let response = cluster.ask(address, &Request::Check(cluster.change.clone()));
+            if matches!(response, Ok(Response::Declined(ability)) if ability != Ability::Witness) {
+                this.absent.push(id.clone());
+            }
+            match response {
                 Ok(Response::Planned(lines)) => {
                     this.has_work |= !lines.is_empty();
                     show_plan(&id, &lines, output);
@@ -174,6 +196,19 @@ impl<'a> Rollout<'a> {
             self.nodes.swap(0, index);
             self.first_leads = true;
         }
+    }
+
+    /// For a change that adds a database server, which starts only once every node has it. This node must come last.
+    pub(super) fn prepare_takeover(&mut self) -> Result<(), CliError> {
+        if !self.absent.is_empty() {
+            return Err(failure(format!(
+                "a database server is added only while every node runs as root's service, and these do not: {}. Start them, or remove them with `basic-agent remove`. Nothing was changed",
+                shown(&self.absent.join(", "))
+            )));
+        }
+        self.nodes.sort_by_key(|node| node.address.is_none());
+        self.takeover.set(Takeover::Pending);
+        Ok(())
     }
 
     pub(super) fn run(self, output: &mut Output) -> Result<(), CliError> {
@@ -238,7 +273,13 @@ impl<'a> Rollout<'a> {
                 let ended = self.call_about_turn::<Option<String>>(node, END_TURN);
                 ended.and_then(|cause| cause.flatten().map(failure).map_or(Ok(()), Err))
             }
+            Step::Revert if self.takeover.get() == Takeover::Done => {
+                return Err(format!(
+                    "{name} keeps the change, because the cluster uses the server already"
+                ));
+            }
             Step::Revert => {
+                self.return_to_source(output);
                 output.remark(format_args!("taking the change back on {name}"));
                 return self
                     .revert(node)
@@ -252,8 +293,33 @@ impl<'a> Rollout<'a> {
                 unreachable!("a change of the settings has no such step")
             }
         };
-        outcome
-            .map_err(|error| format!("the change has failed on {name}, and is taken back: {error}"))
+        match outcome {
+            Err(error) if self.takeover.get() == Takeover::Done => {
+                output.remark(format_args!("warning: {name}: {error}"));
+                Ok(())
+            }
+            outcome => outcome.map_err(|error| {
+                format!("the change has failed on {name}, and is taken back: {error}")
+            }),
+        }
+    }
+
+    /// After a failed takeover, the app must be back on this host before another one starts its own plain server again.
+    fn return_to_source(&self, output: &mut Output) {
+        let source = self.nodes.last();
+        let Some(source) = source.filter(|_| self.takeover.get() == Takeover::Pending) else {
+            return;
+        };
+        let is_back = || {
+            self.agent.writer().is_ok_and(|status| status.is_writer)
+                || self.hand_over(&source.id).is_ok()
+        };
+        if !wait(SETTLE_MAX, is_back) {
+            output.remark(format_args!(
+                "warning: {0} is not the writer, so the app does not use that host's server; run `basic-agent handover {0}`",
+                shown(&source.id)
+            ));
+        }
     }
 
     /// `None` if the node takes no turn. An earlier release takes none, and a change of this node alone may be what makes
@@ -294,6 +360,9 @@ impl<'a> Rollout<'a> {
         }
         if let Some(own) = &self.own {
             local::apply(own, output)?;
+        }
+        if self.takeover.get() == Takeover::Pending {
+            self.takeover.set(Takeover::Done);
         }
         self.record(Phase::Applied)
     }

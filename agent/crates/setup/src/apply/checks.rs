@@ -88,7 +88,7 @@ pub(crate) fn version(settings: &Settings, clusters: Option<&str>) -> Result<()>
 }
 
 /// Refuses disks without room for the cluster's data. This host's own data is set aside, and keeps its space.
-pub(super) fn space(settings: &Settings, survey: &Survey, has_trial: bool) -> Result<()> {
+pub(crate) fn space(settings: &Settings, survey: &Survey, has_trial: bool) -> Result<()> {
     let mut needs = Vec::new();
     let database_bytes = survey.database_bytes.unwrap_or(0);
     if let Some(server) = settings.database.server() {

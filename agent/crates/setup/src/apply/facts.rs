@@ -41,15 +41,26 @@ impl Facts {
             facts.find_missing(host, directory)?;
         }
         facts.is_data_dir_empty = host.list(&intent.data_dir)?.is_empty();
-        facts.find_units(host, [&intent.app_units[..], &intent.server_units].concat())?;
-        for unit in &intent.server_units {
-            for name in facts.unit(unit).names {
+        facts.find_takeover(host, &intent.app_units, &intent.server_units)?;
+        Ok(facts)
+    }
+
+    /// Asks about the units that the agent starts, and those of the `servers` that it replaces.
+    pub(crate) fn find_takeover(
+        &mut self,
+        host: &mut dyn Host,
+        app: &[String],
+        servers: &[String],
+    ) -> Result<()> {
+        self.find_units(host, [app, servers].concat())?;
+        for unit in servers {
+            for name in self.unit(unit).names {
                 if host.look(&Path::new("/etc/systemd/system").join(&name))? == Some(Kind::Link) {
-                    facts.linked_aliases.insert(name);
+                    self.linked_aliases.insert(name);
                 }
             }
         }
-        Ok(facts)
+        Ok(())
     }
 
     /// Only what it takes to write these files.

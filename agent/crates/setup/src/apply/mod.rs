@@ -14,8 +14,9 @@ pub(crate) mod host_differences;
 pub(crate) mod intent;
 mod scripts;
 pub(crate) mod sequence;
+pub(crate) mod server_start;
 pub(crate) mod servers;
-mod units;
+pub(crate) mod units;
 pub(crate) mod verify;
 mod waiting;
 

@@ -109,8 +109,21 @@ pub(super) fn check(
         {
             continue;
         }
-        obstacles.note(check_extensions(&table, server, required, output));
+        let checked = check_extensions(&table, server, required);
+        if let Some(warning) = obstacles.note(checked).flatten() {
+            output.remark(&warning);
+        }
     }
+}
+
+/// The same for one further server. Returns a warning, if there is one.
+pub(crate) fn check_one(
+    table: &str,
+    server: &basic_primary::Config,
+    required: &Requirements,
+) -> Result<Option<String>> {
+    check_version(table, server, required)?;
+    check_extensions(table, server.clone(), required)
 }
 
 fn check_version(
@@ -138,20 +151,20 @@ fn compare_versions(table: &str, own: &str, required: &Requirements) -> Result<(
     }
 }
 
+/// Returns a warning if they cannot be compared.
 fn check_extensions(
     table: &str,
     server: basic_primary::Config,
     required: &Requirements,
-    output: &mut dyn Operator,
-) -> Result<()> {
+) -> Result<Option<String>> {
     let missing = match &required.extensions {
-        Some(used) if used.is_empty() => return Ok(()),
+        Some(used) if used.is_empty() => return Ok(None),
         Some(used) => block_on(basic_primary::missing_extensions(server, used))?
             .map_err(|error| error.message),
         None => Err("the cluster's server could not be asked".to_owned()),
     };
     match missing {
-        Ok(missing) if missing.is_empty() => Ok(()),
+        Ok(missing) if missing.is_empty() => Ok(None),
         Ok(missing) => Err(refuse(
             format!(
                 "the data of [{table}] uses PostgreSQL extensions that this host lacks, so it would fail here after a failover: {}",
@@ -159,11 +172,8 @@ fn check_extensions(
             ),
             "install their packages as on the other hosts, such as postgresql-17-pgvector for vector",
         )),
-        Err(cause) => {
-            output.remark(&format!(
-                "warning: the extensions of [{table}] are not compared: {cause}"
-            ));
-            Ok(())
-        }
+        Err(cause) => Ok(Some(format!(
+            "warning: the extensions of [{table}] are not compared: {cause}"
+        ))),
     }
 }

@@ -62,9 +62,26 @@ pub(super) fn decide(
         },
         servers: MaskUnits {
             units: servers.iter().map(masked).collect(),
+            added_server: None,
         },
         bystanders,
     })
+}
+
+/// For a node whose agent runs the `app` already. Also returns the other services that stop with the `servers`.
+pub(crate) fn of_added_server(
+    facts: &Facts,
+    app: &[String],
+    servers: &[String],
+) -> Result<(MaskUnits, Vec<String>), Vec<Refusal>> {
+    let masks = decide(facts, app, servers)?.servers;
+    // Starting a unit that needs the app would start the app, on a standby too.
+    let with_app = running_dependents(facts, app);
+    let mut dependents = running_dependents(facts, servers);
+    dependents.retain(|unit| {
+        !unit.ends_with(".target") && !app.contains(unit) && !with_app.contains(unit)
+    });
+    Ok((masks, dependents))
 }
 
 /// Adds an administrator's targets that start some of `managed`, and otherwise only `servers`. One that stayed enabled

@@ -13,6 +13,7 @@ use basic_os::{atomic, paths};
 use serde::{Deserialize, Serialize};
 
 use super::edits::Edit;
+use super::server::NewServer;
 use crate::error::{Error, Result, about, refuse};
 pub(crate) use crate::inspect::ownership::NamedAccess;
 use crate::public::site::SiteFiles;
@@ -42,6 +43,8 @@ pub struct Change {
     pub(crate) visits: Vec<crate::public::visits::Visit>,
     /// New directories whose files are not merged. A node sets its own aside, and gets those of the first node.
     pub(crate) replaced: Vec<PathBuf>,
+    /// The further database server whose table the edits are.
+    pub(crate) server: Option<NewServer>,
     /// This copy is for the node on which the change was made.
     #[serde(skip)]
     pub(crate) is_own: bool,

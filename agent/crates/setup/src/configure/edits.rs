@@ -268,12 +268,13 @@ pub fn difference(old: &DocumentMut, new: &DocumentMut) -> Vec<Edit> {
 pub(crate) fn refuse_fixed(old: &DocumentMut, new: &DocumentMut) -> Result<()> {
     let is_fixed = |edit: &&Edit| {
         FIXED_KEYS.contains(&edit.name().as_str())
-            || edit.key[0] == "databases" && matches!(edit.field(), "url" | "data_dir")
+            || edit.key[0] == "databases"
+                && matches!(edit.field(), "url" | "data_dir" | "container")
     };
     match difference(old, new).iter().find(is_fixed).map(Edit::name) {
         Some(name) if name.starts_with("databases.") => Err(refuse(
             format!("{name} cannot be changed in a running cluster"),
-            "run `basic-agent uninstall` on the writer, and then `basic-agent setup`, which finds the servers that the app uses",
+            "to add a server, run `sudo basic-agent configure --add-database PORT` on the writer. To change or remove one, run `basic-agent uninstall` there, and then `basic-agent setup`",
         )),
         Some(name) => Err(refuse(
             format!("{name} cannot be changed in a running cluster"),

@@ -313,10 +313,16 @@ fn findings(own_id: &str, states: &BTreeMap<String, State>) -> Vec<Finding> {
         true => format!(" --copy {}", quoted(key.as_ref())),
         false => format!(" --unset {}", quoted(key.as_ref())),
     };
-    let next = format!(
-        "if the settings of {own_id} are the right ones, run `sudo basic-agent configure{}` there; otherwise follow this advice on another node",
-        String::from_iter(keys.iter().map(flag))
-    );
+    // Neither flag can add a server, or remove one.
+    let next = match keys.iter().find(|key| key.starts_with("databases.")) {
+        Some(key) => format!(
+            "run `sudo basic-agent configure --add-database PORT` on the host whose server has the data of [{key}], with that server's port"
+        ),
+        None => format!(
+            "if the settings of {own_id} are the right ones, run `sudo basic-agent configure{}` there; otherwise follow this advice on another node",
+            String::from_iter(keys.iter().map(flag))
+        ),
+    };
     vec![
         finding
             .about(own_id)
@@ -377,6 +383,14 @@ mod tests {
             state("", &[]),
         ]);
         assert_eq!(next_change("n2", &undecided), None);
+    }
+
+    #[test]
+    fn an_interrupted_addition_of_a_server_is_repeated_and_not_copied() {
+        let states = cluster(["", "databases.ai.url = 'u'", ""].map(|it| state(it, &[])));
+        for node in ["n1", "n2"] {
+            assert!(findings(node, &states)[0].next.contains("--add-database"));
+        }
     }
 
     #[test]

@@ -40,12 +40,12 @@ const STORAGE_KEYS: [&str; 7] = [
 ];
 
 /// What a change does on this host.
-struct Planned {
-    node: NewNode,
-    service: Service,
-    entries: Vec<Entry>,
+pub(super) struct Planned {
+    pub(super) node: NewNode,
+    pub(super) service: Service,
+    pub(super) entries: Vec<Entry>,
     /// What follows from the steps, for the plan.
-    notes: Vec<String>,
+    pub(super) notes: Vec<String>,
 }
 
 /// The text of this host's configuration file. Needs root.
@@ -142,6 +142,9 @@ fn plan(change: &Change) -> Result<Planned> {
     let mut host = RealHost::default();
     let missing = || Error::Failed(format!("this host has no {CONFIG}"));
     let before = Saved::read(&mut host, CONFIG.as_ref())?.ok_or_else(missing)?;
+    if let Some(server) = &change.server {
+        return super::server::plan(change, server, &before);
+    }
     let old = edits::parse(&before.text)?;
     let mut new = old.clone();
     edits::apply(&mut new, &change.edits)?;
@@ -197,30 +200,11 @@ fn plan(change: &Change) -> Result<Planned> {
     obstacles.check()?;
     let service = Service::plan_with(&node.settings, &future_owners(&directories), None)?;
 
-    let has_new_sandbox = lacks_lines(&service.files.drop_in, !node.settings.jobs.is_empty())?;
-    if has_new_sandbox {
-        // `uninstall` deletes the drop-in, whatever it has been.
-        files.push(HostFile {
-            is_nodes: true,
-            ..service.files.drop_in.clone()
-        });
-    }
+    let sandbox = new_sandbox(&service, &node)?;
+    let has_new_sandbox = sandbox.is_some();
+    files.extend(sandbox);
     if !changed.is_empty() {
-        let text = new.to_string();
-        files.push(HostFile {
-            content: Content::Whole(Saved {
-                text,
-                access: before.access,
-            }),
-            purpose: Some(String::new()),
-            // The file may be a link to one that the operator keeps elsewhere.
-            ..HostFile::of_node(
-                Path::new(CONFIG)
-                    .canonicalize()
-                    .map_err(about(CONFIG.as_ref()))?,
-                "",
-            )
-        });
+        files.push(settings_file(&new, &before)?);
     }
     let mut facts = Facts::of_files(&mut host, &files)?;
     for NewDirectory { path, owner, mode } in directories {
@@ -271,6 +255,30 @@ fn plan(change: &Change) -> Result<Planned> {
         node,
         service,
         notes,
+    })
+}
+
+/// The unit's drop-in, if the installed one does not allow all that the node needs.
+pub(super) fn new_sandbox(service: &Service, node: &NewNode) -> Result<Option<HostFile>> {
+    let is_needed = lacks_lines(&service.files.drop_in, !node.settings.jobs.is_empty())?;
+    // `uninstall` deletes the drop-in, whatever it has been.
+    Ok(is_needed.then(|| HostFile {
+        is_nodes: true,
+        ..service.files.drop_in.clone()
+    }))
+}
+
+/// The configuration file with the `new` settings, and the owner and the mode that it has had.
+pub(super) fn settings_file(new: &DocumentMut, before: &Saved) -> Result<HostFile> {
+    // The file may be a link to one that the operator keeps elsewhere.
+    let path = Path::new(CONFIG).canonicalize();
+    Ok(HostFile {
+        content: Content::Whole(Saved {
+            text: new.to_string(),
+            access: before.access,
+        }),
+        purpose: Some(String::new()),
+        ..HostFile::of_node(path.map_err(about(CONFIG.as_ref()))?, "")
     })
 }
 
@@ -399,7 +407,7 @@ fn follow_move(settings: &mut DocumentMut, change: &Change) {
 }
 
 /// Validates the new settings as the agent will. Returns them, and whether they take a restart.
-fn load(old: &str, new: &DocumentMut, change: &Change) -> Result<(Loaded, bool)> {
+pub(super) fn load(old: &str, new: &DocumentMut, change: &Change) -> Result<(Loaded, bool)> {
     let directory = tempfile::tempdir().map_err(about(&std::env::temp_dir()))?;
     let write = |name: &str, text: &str| {
         let path = directory.path().join(name);

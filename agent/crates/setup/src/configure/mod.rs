@@ -6,6 +6,7 @@
 //! - `edits`: reads and makes edits of a configuration file. No IO.
 //! - `change`: a change with the files that it names, and each node's record of it.
 //! - `local`: checks, applies and takes back a change on this host, as steps in its journal.
+//! - `server`: the change that adds a further database server.
 //! - `restarts`: what a change restarts. No IO.
 //! - `remote`: the calls with which the command has another node do that.
 //! - `follower`: applies the changes that a node has missed, and reports settings that differ.
@@ -16,3 +17,4 @@ pub mod follower;
 pub mod local;
 pub mod remote;
 mod restarts;
+pub mod server;

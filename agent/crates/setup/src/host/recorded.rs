@@ -325,6 +325,8 @@ impl Host for RecordedHost {
                     return Ok(Vec::new());
                 }
                 Task::CreateAccount(_) => host.require_server()?,
+                Task::ManageServer(_) => host.known(UNIT)?.is_running = false,
+                Task::Reconfigure { restarts: true } => host.known(UNIT)?.is_running = true,
                 Task::ManageData(_) => assert!(!host.is_running(UNIT), "the agent still runs"),
                 _ => {}
             }

@@ -11,13 +11,14 @@ use std::time::{Duration, Instant, SystemTime};
 use basic_agent_api_types::finding::Code;
 use basic_agent_backup::restore::Recovery;
 use basic_agent_compose::release::is_snapshot_outdated;
+use basic_agent_wiring::databases::advice_for;
 use basic_os::program::Program;
 use basic_os::{atomic, paths};
 
 use super::Host as _;
 use super::real::RealHost;
 use super::web_server;
-use crate::apply::{checks, verify};
+use crate::apply::{checks, server_start, verify};
 use crate::containers::{self, ProjectTakeover};
 use crate::error::{Error, Result, about};
 use crate::node::{NewNode, own_program};
@@ -163,6 +164,18 @@ pub(super) fn perform(
             )
         }
         Task::ReloadAgent => activate(host, false),
+        Task::RestartAgent => {
+            work.began = SystemTime::now();
+            activate(host, true)
+        }
+        Task::CheckServer(name) => {
+            let further = settings.further_database(name).ok_or_else(unplanned)?;
+            verify::database(&further, true, work.output)
+                .map_err(|error| Error::Failed(advice_for(name, &error.with_causes())))
+        }
+        Task::AwaitServer { name, is_source } => {
+            server_start::wait(settings, name, *is_source, work.began, work.output)
+        }
         Task::ReturnPorts { unit, public } => web_server::restore(host, unit, public),
         Task::CompareSites { visits } => {
             crate::public::visits::compare(visits, settings.public.is_passthrough())
@@ -176,6 +189,7 @@ pub(super) fn perform(
         | Task::Reconfigure { .. }
         | Task::RestoreWebServer { .. }
         | Task::Protect { .. }
+        | Task::ManageServer(_)
         | Task::ManageData(_) => Ok(()),
     }
 }
@@ -228,6 +242,11 @@ pub(super) fn revert(
         }
         // The reason for a failed set-up may keep this from working too, and the server must run again all the same.
         (Task::ManageData(data), _) => Ok(note_failure(release_data(host, data))),
+        (Task::ManageServer(name), _) => {
+            host.run(&["systemctl", "stop", service::UNIT])?;
+            let released = release_database(service::CONFIG.as_ref(), Some(name));
+            Ok(note_failure(released))
+        }
         (Task::RestoreWebServer { unit, public }, _) => {
             web_server::restore(host, unit, public).map(done)
         }

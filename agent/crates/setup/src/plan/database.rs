@@ -312,7 +312,12 @@ impl Used {
         addresses.filter_map(port).min()
     }
 
-    fn at(service: Service, address: Address, servers: &[Server], why: &'static str) -> Self {
+    pub(super) fn at(
+        service: Service,
+        address: Address,
+        servers: &[Server],
+        why: &'static str,
+    ) -> Self {
         let is_local = match &address {
             Address::Ip(address) => system::has_address(address.ip()),
             _ => true,

@@ -88,9 +88,15 @@ impl Plan {
                 "edit its configuration, or leave out --detect. To start anew, run `sudo basic-agent uninstall` if that agent is a service, or else stop it and move that directory away",
             ));
         }
-        Ok(Self {
+        let data_dir = absolute(data_dir).map_err(about(data_dir))?;
+        Ok(Self::empty(data_dir, request.is_service))
+    }
+
+    /// `data_dir` is absolute, and may be a running agent's.
+    pub(super) fn empty(data_dir: PathBuf, is_service: bool) -> Self {
+        Self {
             settings: DocumentMut::new(),
-            data_dir: absolute(data_dir).map_err(about(data_dir))?,
+            data_dir,
             secrets: Vec::new(),
             installation: Installation::default(),
             owners: BTreeMap::new(),
@@ -107,11 +113,11 @@ impl Plan {
             listeners: Vec::new(),
             site: SiteSteps::default(),
             stores: BTreeMap::new(),
-            scans: Scans::new(request.is_service),
+            scans: Scans::new(is_service),
             left_out: BTreeMap::new(),
             found: Vec::new(),
             notes: Vec::new(),
-        })
+        }
     }
 
     /// Makes a decision on which the others do not depend. `None` if it has failed.
@@ -258,6 +264,10 @@ impl Plan {
         let note = note.into();
         debug!(note, "noted");
         self.notes.push(note);
+    }
+
+    pub(super) fn notes(&self) -> &[String] {
+        &self.notes
     }
 
     /// Records who the app is.

@@ -6,12 +6,14 @@
 //! - `stores`: the services whose data cannot be replicated, and that stay on this host.
 //! - `compose`: all of that for a Compose project.
 //! - `follow`: for `join` and `init --recover`, fits the cluster's settings to this host instead.
+//! - `added_server`: a further server that `configure` adds to a running cluster.
 //! - `public`: adds the site's own addresses and its web server.
 //! - `inventory`: shows what those settings leave out, and asks about the open places.
 //! - [`snapshot`]: all of these read the host only through the facts of `basic_agent_host`, which it collects.
 //! - `decisions`: what was decided, and why.
 
 mod account;
+pub(crate) mod added_server;
 mod client;
 mod compose;
 mod configuration;

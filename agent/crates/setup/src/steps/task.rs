@@ -100,6 +100,18 @@ pub(crate) enum Task {
     StartAgent,
     AwaitAgent(Goal),
     ReloadAgent,
+    /// Returns once the previous agent has stopped.
+    RestartAgent,
+    /// Checks that the agent's account can use the named further server, which is still the plain one.
+    CheckServer(String),
+    /// Does nothing. Its undo stops the agent, and makes the named further server's data that of a plain one again.
+    ManageServer(String),
+    /// Waits until the agent runs a further server that was added to its settings.
+    AwaitServer {
+        name: String,
+        /// This host's data becomes the cluster's.
+        is_source: bool,
+    },
     /// Does nothing. Its undo makes the agent use its previous settings again.
     Reconfigure {
         restarts: bool,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use basic_os::atomic::directory_of;
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Reason, Role};
+use super::{Action, Reason, Role, Task};
 use crate::error::{Error, Result};
 use crate::host::{Access, DirectoryOwner, Enablement, Host, Verb};
 use crate::node::line;
@@ -34,6 +34,10 @@ pub(crate) struct TakenUnit {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MaskUnits {
     pub(crate) units: Vec<MaskedUnit>,
+    /// The further server that a running agent starts as soon as these have stopped. After a failure, that agent must
+    /// give it up before they start again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) added_server: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -258,6 +262,14 @@ impl Action for MaskUnits {
     }
 
     fn undo(&self, host: &mut dyn Host, reason: Reason) -> Result<Vec<String>> {
+        let mut notes = Vec::new();
+        if let Some(name) = self
+            .added_server
+            .clone()
+            .filter(|_| reason == Reason::Failure)
+        {
+            notes = host.revert(&Task::ManageServer(name), reason)?;
+        }
         control(host, Verb::Unmask, &self.masks())?;
         for path in self.drop_ins() {
             host.remove(&path)?;
@@ -269,7 +281,6 @@ impl Action for MaskUnits {
         }
         let running = self.names(|it| it.was_running);
         control(host, Verb::Start, &running)?;
-        let mut notes = Vec::new();
         for name in running.into_iter().filter(|_| reason != Reason::Failure) {
             if host.unit(name)?.enablement == Enablement::Disabled {
                 notes.push(format!("{name} does not start at boot, unless another unit needs it or you run `systemctl enable {name}`"));

@@ -35,7 +35,7 @@ pub const CONFIG: &str = "/etc/basic-agent/basic-agent.toml";
 pub const DATA_DIR: &str = "/var/lib/basic-agent/basic-agent-data";
 const CONFIG_DIR: &str = "/etc/basic-agent";
 /// The unit's working directory, against which relative paths in its settings are resolved.
-const STATE_DIR: &str = "/var/lib/basic-agent";
+pub(crate) const STATE_DIR: &str = "/var/lib/basic-agent";
 pub(crate) const UNIT: &str = basic_agent_host::units::AGENT;
 pub(super) const USER_DEFAULT: &str = "basic-agent";
 /// This file sorts before the operator's own drop-ins, so those win.

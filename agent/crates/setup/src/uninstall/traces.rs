@@ -64,9 +64,12 @@ pub(super) fn find(
         }
         search.add(Stage::Preparation, Step::Retire(step));
     }
-    let has_account = search.has(|it| matches!(it, Step::Task(Task::CreateAccount(_))));
-    for account in installed.accounts.iter().filter(|_| !has_account).cloned() {
-        search.add(Stage::Preparation, Step::Task(Task::CreateAccount(account)));
+    // Each account was created on one host, which need not be the same for all servers.
+    for account in installed.accounts.iter().cloned() {
+        let is_its = |step: &Step| matches!(step, Step::Task(Task::CreateAccount(own)) if own.port == account.port);
+        if !search.has(is_its) {
+            search.add(Stage::Preparation, Step::Task(Task::CreateAccount(account)));
+        }
     }
     search.files()?;
     search.units(installed)?;
@@ -354,7 +357,11 @@ impl Search<'_> {
             ));
         }
         if !units.is_empty() {
-            self.add(Stage::Servers, Step::MaskUnits(MaskUnits { units }));
+            let step = MaskUnits {
+                units,
+                added_server: None,
+            };
+            self.add(Stage::Servers, Step::MaskUnits(step));
         }
         Ok(())
     }

@@ -1,0 +1,85 @@
+//! Keeps a node from founding a further server's cluster, while `configure` adds that server with another host's data.
+//!
+//! The choice of a founder ignores the nodes that have left, and the source leaves for a moment when it restarts.
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use basic_agent_config::Settings;
+use basic_primary::Primary;
+use basic_sql::Primary as _;
+use tokio::time::sleep;
+use tracing::warn;
+
+/// The file in a further server's state directory that has the source's id, until this node has a copy.
+#[doc(hidden)]
+pub const AWAITED_SOURCE_FILE: &str = "awaited-source";
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug)]
+pub(super) struct AwaitedSource {
+    file: PathBuf,
+    node: String,
+}
+
+impl AwaitedSource {
+    /// `settings` are those in which the server is `[database]`.
+    pub(super) fn find(settings: &Settings) -> Option<Self> {
+        // A host that is set up anew as the first node may still have the file.
+        let file = settings.node.data_dir.join(AWAITED_SOURCE_FILE);
+        Self::read(file).filter(|_| settings.database.auto_adopt())
+    }
+
+    fn read(file: PathBuf) -> Option<Self> {
+        let node = match std::fs::read_to_string(&file) {
+            Ok(node) => node,
+            Err(error) if error.kind() == ErrorKind::NotFound => return None,
+            Err(error) => {
+                warn!(%error, ?file, "cannot read which node has this database's data");
+                "another node".to_owned()
+            }
+        };
+        Some(Self { file, node })
+    }
+}
+
+/// Forbids the founding at once. The task allows it again once this node has a copy, and never returns.
+pub(super) fn hold(
+    source: Option<AwaitedSource>,
+    primary: Primary,
+) -> impl Future<Output = ()> + Send {
+    if let Some(AwaitedSource { node, .. }) = &source {
+        primary.set_isolation(Some(format!(
+            "waiting for the data of {node}; if `configure --add-database` was interrupted, repeat it there"
+        )));
+    }
+    async move {
+        if let Some(AwaitedSource { file, .. }) = source {
+            while !primary.is_ready() {
+                sleep(POLL_INTERVAL).await;
+            }
+            if let Err(error) = std::fs::remove_file(&file) {
+                warn!(%error, ?file, "cannot record that this node has its copy");
+            }
+            primary.set_isolation(None);
+        }
+        std::future::pending::<()>().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_file_lets_the_node_found() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join(AWAITED_SOURCE_FILE);
+        assert!(AwaitedSource::read(file.clone()).is_none());
+        std::fs::write(&file, "n1").unwrap();
+        assert_eq!(AwaitedSource::read(file.clone()).unwrap().node, "n1");
+        std::fs::write(&file, [0xff]).unwrap();
+        assert!(AwaitedSource::read(file).is_some());
+    }
+}
