@@ -320,7 +320,7 @@ fn start_directories(
         &own,
         sqlite,
         voter,
-        &core.cluster,
+        core.conditions.clone(),
         &core.rpc,
         core.records.clone(),
     )

@@ -1,7 +1,8 @@
 //! Keeps one slow node from delaying the responses and the queries of all others.
 //!
 //! A file survives the loss of a host once an in-sync standby has it. From then on, the remaining nodes get only
-//! [`crate::Config::lag_max`]. A node that takes longer *lags*: nothing waits for it until it has caught up.
+//! [`crate::Config::lag_max`]. A node that takes longer *lags*: nothing waits for it until it has caught up. A node
+//! that loses packets gets no time at all, because it would use most of it for every file and never exceed it.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -43,10 +44,13 @@ impl CopyWait {
             return;
         }
         let waited = self.secured.get_or_insert_with(Instant::now).elapsed();
+        let is_lossy = |node: &str| members.get(node).is_some_and(|member| member.is_lossy);
         if waited >= tree.lag_max {
             tree.stop_awaiting(self.position);
         } else if waited >= PROBATION_WAIT_MIN.max(tree.lag_max / PROBATION_DIVISOR) {
-            tree.stop_awaiting_if(self.position, Follower::is_slow);
+            tree.stop_awaiting_if(self.position, |node, it| it.is_slow() || is_lossy(node));
+        } else if members.values().any(|member| member.is_lossy) {
+            tree.stop_awaiting_if(self.position, |node, _| is_lossy(node));
         }
     }
 
@@ -71,22 +75,24 @@ impl Follower {
 impl Tree {
     /// Makes the nodes that have not reached `position` lag.
     pub(crate) fn stop_awaiting(&self, position: u64) {
-        self.stop_awaiting_if(position, |_| true);
+        self.stop_awaiting_if(position, |_, _| true);
     }
 
-    fn stop_awaiting_if(&self, position: u64, is_meant: impl Fn(&Follower) -> bool) {
+    fn stop_awaiting_if(&self, position: u64, is_meant: impl Fn(&str, &Follower) -> bool) {
         self.progress.send_if_modified(|progress| {
             let mut has_changed = false;
             for (node, follower) in &mut progress.followers {
                 if follower.applied < position
-                    && is_meant(follower)
+                    && is_meant(node, follower)
                     && std::mem::take(&mut follower.is_awaited)
                 {
+                    if !follower.is_slow() {
+                        warn!(
+                            directory = self.name,
+                            node, "responses no longer wait for a slow node"
+                        );
+                    }
                     follower.lagged = Some(Instant::now());
-                    warn!(
-                        directory = self.name,
-                        node, "responses no longer wait for a slow node"
-                    );
                     has_changed = true;
                 }
             }

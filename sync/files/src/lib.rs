@@ -120,6 +120,8 @@ pub struct Member {
     pub has_left: bool,
     /// The member is the writer or an in-sync standby, so a successor will reach its copy. True without a writer.
     pub is_in_sync: bool,
+    /// The member loses many packets, so nothing waits for it once a file is durable.
+    pub is_lossy: bool,
 }
 
 impl Member {
@@ -131,6 +133,7 @@ impl Member {
             is_serving: true,
             has_left: false,
             is_in_sync: true,
+            is_lossy: false,
         }
     }
 }
@@ -282,7 +285,9 @@ impl Directories {
 
     /// Sets the other nodes of the cluster.
     pub fn set_members(&self, members: Members) {
-        let out_of_sync = members.iter().filter(|(_, member)| !member.is_in_sync);
+        let out_of_sync = members
+            .iter()
+            .filter(|(_, member)| !member.is_in_sync || member.is_lossy);
         let out_of_sync = Vec::from_iter(out_of_sync.map(|(node, _)| node.clone()));
         for tree in &self.0.trees {
             if std::mem::replace(&mut *tree.out_of_sync.lock(), out_of_sync.clone()) != out_of_sync

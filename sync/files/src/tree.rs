@@ -74,7 +74,7 @@ pub(crate) struct Tree {
     pub(crate) sessions: watch::Sender<CancellationToken>,
     /// The paths whose content a session is fetching, each with that session's peer.
     pub(crate) fetching: watch::Sender<HashMap<Key, String>>,
-    /// The other nodes that are neither the writer nor one of its in-sync standbys.
+    /// The other nodes that are neither the writer nor one of its in-sync standbys, or that lose packets.
     pub(crate) out_of_sync: Mutex<Vec<String>>,
     pub(crate) problems: Mutex<BTreeMap<ProblemKind, BTreeMap<Key, Problem>>>,
     /// Some directory has no inotify watch.

@@ -22,6 +22,8 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(3);
 /// A peer's report is withdrawn unless it is repeated within this time.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
+/// A call needs a new connection, which a host that loses packets seldom completes in time. It sends this many at once.
+const LOSSY_COPIES: usize = 12;
 const SEND_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The parts of the agent that observe conditions. Each replaces only its own.
@@ -43,6 +45,7 @@ pub struct Conditions {
     cluster: Cluster,
     own: watch::Sender<BTreeMap<Observer, Vec<NodeCondition>>>,
     peers: Arc<Mutex<BTreeMap<String, PeerReport>>>,
+    peers_changed: watch::Sender<()>,
 }
 
 #[derive(Debug)]
@@ -58,6 +61,7 @@ impl Conditions {
             cluster,
             own: watch::Sender::default(),
             peers: Arc::default(),
+            peers_changed: watch::Sender::default(),
         }
     }
 
@@ -82,6 +86,12 @@ impl Conditions {
     /// Notifies of each change that an observer of this node reports.
     pub fn changes(&self) -> watch::Receiver<impl Send + Sync + use<>> {
         self.own.subscribe()
+    }
+
+    /// Notifies when another node reports a change, but not when its report expires.
+    #[doc(hidden)]
+    pub fn peer_changes(&self) -> watch::Receiver<()> {
+        self.peers_changed.subscribe()
     }
 
     pub fn cluster(&self) -> &Cluster {
@@ -147,12 +157,15 @@ impl Conditions {
 
     /// Exchanges the conditions with the other nodes. Never returns.
     pub async fn exchange(self, rpc: Rpc) {
-        let peers = self.peers.clone();
+        let (peers, changed) = (self.peers.clone(), self.peers_changed.clone());
         rpc.handle(
             METHOD,
             move |(node, conditions): (String, Vec<NodeCondition>)| {
                 let mut peers = peers.lock();
                 peers.retain(|_, report| report.is_fresh());
+                let is_new = peers
+                    .get(&node)
+                    .is_none_or(|report| report.conditions != conditions);
                 peers.insert(
                     node,
                     PeerReport {
@@ -160,6 +173,10 @@ impl Conditions {
                         conditions,
                     },
                 );
+                drop(peers);
+                if is_new {
+                    changed.send_replace(());
+                }
                 std::future::ready(Ok(()))
             },
         );
@@ -211,7 +228,9 @@ impl Conditions {
             sent = news(&own.borrow());
             // A node that misses this gets the next repetition, or lets the previous report expire.
             let report = (self.cluster.identity().id.as_str(), &sent);
-            rpc.call_all::<()>(METHOD, &report, SEND_TIMEOUT).await;
+            let is_lossy = sent.iter().any(|it| it.kind == ConditionKind::PacketLoss);
+            let copies = if is_lossy { LOSSY_COPIES } else { 1 };
+            join_all((0..copies).map(|_| rpc.call_all::<()>(METHOD, &report, SEND_TIMEOUT))).await;
             sleep(SEND_INTERVAL_MIN).await;
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_config::{ApplicationConfig, Config, Settings};
+use basic_agent_control::conditions::Conditions;
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_balancer::ResponseGate;
@@ -66,7 +67,8 @@ pub fn open(
     rpc: &Rpc,
     records: Records,
 ) -> io::Result<(Directories, impl Future<Output = ()> + Send + use<>)> {
-    open_with(settings, None, None, cluster, rpc, records)
+    let conditions = Conditions::new(cluster.clone());
+    open_with(settings, None, None, conditions, rpc, records)
 }
 
 /// Like [`open`]. With `sqlite`, backups include the SQLite files in the directories. With `voter`, the writer
@@ -76,7 +78,7 @@ pub fn open_with(
     settings: &basic_directories::Config,
     sqlite: Option<Box<dyn SqliteAccess>>,
     voter: Option<Voter>,
-    cluster: &Cluster,
+    conditions: Conditions,
     rpc: &Rpc,
     records: Records,
 ) -> io::Result<(Directories, impl Future<Output = ()> + Send + use<>)> {
@@ -90,7 +92,7 @@ pub fn open_with(
         })
     });
     let directories = Directories::with_sqlite(settings, connect, sqlite)?;
-    let (handle, cluster, incoming) = (directories.clone(), cluster.clone(), rpc.accept(METHOD));
+    let (handle, incoming) = (directories.clone(), rpc.accept(METHOD));
     let task = async move {
         let serving = stores::serve("directories for peers", incoming, |peer, stream| {
             stream.allow_unread_data().ok()?;
@@ -98,7 +100,7 @@ pub fn open_with(
         });
         let apply = || {
             let quorum = voter.as_ref().map(|voter| voter.quorum().borrow().clone());
-            set_members(&directories, &cluster, &records, quorum.as_ref());
+            set_members(&directories, &conditions, &records, quorum.as_ref());
         };
         let following_votes = async {
             let mut quorum = voter.as_ref().map(Voter::quorum);
@@ -109,9 +111,16 @@ pub fn open_with(
             }
             std::future::pending::<()>().await;
         };
+        let following_conditions = async {
+            let mut changes = conditions.peer_changes();
+            while changes.changed().await.is_ok() {
+                apply();
+            }
+        };
         tokio::select! {
             biased;
-            () = stores::follow_members(&cluster, Some(&records), apply) => {}
+            () = stores::follow_members(conditions.cluster(), Some(&records), apply) => {}
+            () = following_conditions => {}
             () = following_votes => {}
             () = serving => {}
             Err(error) = directories.run() => error!(%error, "cannot replicate the directories"),
@@ -158,10 +167,11 @@ pub(crate) fn conditions(directories: &Directories, lags: bool) -> Vec<NodeCondi
 
 fn set_members(
     directories: &Directories,
-    cluster: &Cluster,
+    conditions: &Conditions,
     records: &Records,
     quorum: Option<&Quorum>,
 ) {
+    let cluster = conditions.cluster();
     let record = quorum.and_then(Quorum::record_in_use);
     let current = cluster.members();
     let members = database::others(cluster, records)
@@ -175,6 +185,10 @@ fn set_members(
             member.has_left = known.left;
             member.is_in_sync =
                 record.is_none_or(|record| record.holders().any(|holder| holder.name == node));
+            member.is_lossy = conditions
+                .of_node(&node)
+                .iter()
+                .any(|condition| condition.kind == ConditionKind::PacketLoss);
             member.is_serving = current.iter().any(|current| {
                 current.id.as_str() == node && current.metadata.announced == AnnouncedState::Active
             });

@@ -1,7 +1,8 @@
 //! Notices that this host loses many packets to all of its peers. Enough heartbeats arrive to keep it the writer, while
 //! every commit and every request from another node waits for retransmissions.
 
-use std::time::Duration;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_control::conditions::{Conditions, Observer};
@@ -21,6 +22,9 @@ const ECHO_AGE_MAX: Duration = Duration::from_millis(500);
 /// The time after a measurement, so that a busy or distant host makes few.
 const BACKOFF: Duration = Duration::from_secs(10);
 const HANDSHAKES: usize = 12;
+/// During the backoff, a few handshakes at this interval show whether the link that was sound has begun to lose packets.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(1500);
+const RECHECK_HANDSHAKES: usize = 4;
 const LOST_MIN: usize = 3;
 /// With one peer, either end could be at fault.
 const PEERS: usize = 2;
@@ -66,9 +70,34 @@ impl Segments {
     }
 }
 
+/// The result of a measurement that has cleared this host.
+struct Cleared {
+    at: Instant,
+    rechecked: Instant,
+    /// The peer with which no handshake was lost, if there was one.
+    sound_peer: Option<SocketAddr>,
+}
+
+impl Cleared {
+    /// Whether a new suspicion deserves no measurement.
+    async fn still_holds(&mut self, connector: &Connector) -> bool {
+        if self.at.elapsed() >= BACKOFF {
+            return false;
+        }
+        let is_due = self.rechecked.elapsed() >= RECHECK_INTERVAL;
+        let Some(peer) = self.sound_peer.filter(|_| is_due) else {
+            return true;
+        };
+        self.rechecked = Instant::now();
+        let lost = connector.count_lost_handshakes(peer, RECHECK_HANDSHAKES);
+        !lost.await.is_ok_and(|lost| lost > 0)
+    }
+}
+
 /// Reports the condition for as long as it lasts. Never returns.
 pub async fn watch(voter: Voter, connector: Connector, conditions: Conditions) {
     let mut was_lossy = false;
+    let mut cleared: Option<Cleared> = None;
     let mut segments = Segments::read();
     loop {
         pace::tick(INTERVAL).await;
@@ -81,15 +110,20 @@ pub async fn watch(voter: Voter, connector: Connector, conditions: Conditions) {
         if !(was_lossy || is_suspected && quorum.has_majority()) {
             continue;
         }
+        if let Some(cleared) = &mut cleared
+            && cleared.still_holds(&connector).await
+        {
+            continue;
+        }
         let mut members = known_members(conditions.cluster());
         members.retain(|node, member| {
             member.state != MemberState::Left
                 && quorum.voters.iter().any(|voter| voter.name == *node)
         });
-        let measuring = members
-            .values()
-            .take(PEERS)
-            .map(|peer| connector.count_lost_handshakes(peer.address, HANDSHAKES));
+        let peers = Vec::from_iter(members.values().take(PEERS).map(|peer| peer.address));
+        let measuring = peers
+            .iter()
+            .map(|peer| connector.count_lost_handshakes(*peer, HANDSHAKES));
         let lost = Vec::from_iter(join_all(measuring).await.into_iter().map(Result::ok));
         let is_lossy = is_lossy(&lost, was_lossy);
         if is_lossy && !was_lossy {
@@ -108,7 +142,12 @@ pub async fn watch(voter: Voter, connector: Connector, conditions: Conditions) {
         };
         conditions.report(Observer::Network, is_lossy.then(condition));
         // A few lost handshakes on each link may have been a lucky sample.
-        if is_lossy || !self::is_lossy(&lost, true) {
+        cleared = (!self::is_lossy(&lost, true)).then(|| Cleared {
+            at: Instant::now(),
+            rechecked: Instant::now(),
+            sound_peer: sound_peer(&lost).map(|index| peers[index]),
+        });
+        if is_lossy {
             sleep(BACKOFF).await;
         }
     }
@@ -121,6 +160,16 @@ fn is_lossy(lost: &[Option<usize>], was_lossy: bool) -> bool {
         && lost
             .iter()
             .all(|lost| lost.is_some_and(|lost| (least..HANDSHAKES).contains(&lost)))
+}
+
+/// The peer whose link has cleared this host. While another peer is down or unknown, no link can show it to be lossy.
+fn sound_peer(lost: &[Option<usize>]) -> Option<usize> {
+    let all_respond = lost.len() == PEERS
+        && lost
+            .iter()
+            .all(|lost| lost.is_some_and(|lost| lost < HANDSHAKES));
+    let sound = lost.iter().position(|lost| *lost == Some(0));
+    sound.filter(|_| all_respond)
 }
 
 #[cfg(test)]
@@ -138,6 +187,15 @@ mod tests {
         assert!(counts("1100 30").suggests_loss_since(counts("1000 10")));
         assert!(!counts("9000 30").suggests_loss_since(counts("1000 10")));
         assert!(!counts("1010 12").suggests_loss_since(counts("1000 10")));
+    }
+
+    #[test]
+    fn only_a_link_that_could_change_the_verdict_is_checked_again() {
+        assert_eq!(sound_peer(&[Some(6), Some(0)]), Some(1));
+        assert_eq!(sound_peer(&[Some(0), Some(0)]), Some(0));
+        assert_eq!(sound_peer(&[Some(0), Some(HANDSHAKES)]), None);
+        assert_eq!(sound_peer(&[Some(0), None]), None);
+        assert_eq!(sound_peer(&[Some(0)]), None);
     }
 
     #[test]

@@ -492,6 +492,24 @@ async fn a_slow_node_delays_no_response_and_lags_until_it_has_the_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_loses_packets_is_not_awaited_once_another_has_the_file() {
+    let cluster = Cluster::start_with(3, |config| config.lag_max = 10 * TIMEOUT).await;
+    let lossy = cluster.node(2).0.trees[0].clone();
+    lossy
+        .fetching
+        .send_modify(|claims| drop(claims.insert(b"video".to_vec(), "other".to_owned())));
+    let mut members = cluster.node(0).0.members.borrow().clone();
+    members.get_mut("2").unwrap().is_lossy = true;
+    cluster.node(0).set_members(members);
+    let outcome = timeout(TIMEOUT / 3, cluster.upload(0, "video", "content")).await;
+    assert_eq!(outcome, Ok(Outcome::Pending));
+    assert_eq!(cluster.read(1, "video").as_deref(), Some("content"));
+    assert_eq!(cluster.node(0).lagging(), BTreeSet::from(["2".to_owned()]));
+    lossy.fetching.send_modify(|claims| claims.clear());
+    until("the lag ends", || cluster.node(0).lagging().is_empty()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_from_a_slow_node_does_not_hold_up_the_same_file_from_a_quick_one() {
     let cluster = Cluster::start_with(2, |_| {}).await;
     let tree = cluster.node(1).0.trees[0].clone();

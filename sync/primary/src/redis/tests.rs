@@ -113,6 +113,28 @@ fn redis_moves_towards_a_cluster_writer_to_which_the_link_is_cut() {
 }
 
 #[test]
+fn a_writer_that_loses_packets_hands_over_to_a_node_whose_stream_has_broken() {
+    let mut quorum = Quorum::default();
+    quorum.node = Node::new("a", 1);
+    let mut view = View::new(quorum, Instant::now());
+    view.term = Some(term(3));
+    view.own.is_leading = true;
+    for (node, data) in [("b", term(3)), ("c", term(2))] {
+        let mut position = view.local.position.clone();
+        position.term = Some(data);
+        let status = Status {
+            position: Some(position),
+            ..Status::default()
+        };
+        view.peers.insert(node.to_owned(), status);
+    }
+    let have_backlog = |view: &View| ["b", "c"].map(|node| view.reports()[node].has_backlog);
+    assert_eq!(have_backlog(&view), [true, true]);
+    view.is_lossy = true;
+    assert_eq!(have_backlog(&view), [false, true]);
+}
+
+#[test]
 fn a_master_that_does_not_respond_is_busy_unless_it_is_stopped_or_takes_a_minute() {
     #[rustfmt::skip]
     let table = [

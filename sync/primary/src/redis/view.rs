@@ -661,7 +661,7 @@ impl View {
         }
     }
 
-    fn reports(&self) -> Reports<Position> {
+    pub(super) fn reports(&self) -> Reports<Position> {
         let node = &self.quorum.node.name;
         let mut own = self.own.report(self.is_wanted(node));
         // Offsets are comparable only within one promotion. Data of a later term makes the election begin a new one.
@@ -670,10 +670,16 @@ impl View {
         {
             own.data_term = term.term + 1;
         }
-        let peers = self
-            .peers
-            .iter()
-            .map(|(node, peer)| (node.clone(), peer.report(self.is_wanted(node))));
+        let peers = self.peers.iter().map(|(node, peer)| {
+            let mut report = peer.report(self.is_wanted(node));
+            // The streams of a writer that loses packets keep breaking, so it would wait in vain for a steady one. A
+            // node with this term's data lacks only the latest writes, which it collects before it leads.
+            let term = peer.position.as_ref().and_then(|position| position.term);
+            if self.is_lossy && self.own.is_leading && is_same_term(term, self.term) {
+                report.has_backlog = false;
+            }
+            (node.clone(), report)
+        });
         let mut reports: Reports<Position> = peers.chain([(node.clone(), own)]).collect();
         self.vouch(&mut reports);
         reports
