@@ -150,6 +150,12 @@ def test_every_kind_of_backup_has_both_servers(hosts, bucket, directory):
     restore_here("--at", moment, "--to", directory / "then")
     dump = (directory / "then" / "databases" / NAME / "database.sql").read_text()
     assert "logged" in dump and "mistake" not in dump
+    table = host.settings.pop(f"databases.{NAME}")
+    host.write_config()
+    remarks = restore_here("--at", moment, "--to", directory / "first")
+    assert f"not restored: the database {NAME}: this node's settings do not name it" in remarks
+    host.settings[f"databases.{NAME}"] = table
+    host.write_config()
     restore_here("--at", moment, "--yes")
     wait(lambda: both() == [{"saved", "logged"}] * 2)
     restore_here(directory / "both.backup", "--as-new", "--delete-newer")
@@ -167,6 +173,25 @@ def test_every_kind_of_backup_has_both_servers(hosts, bucket, directory):
     wait(lambda: standby_report(host)["moment"] is not None)
     assert "promoted" in host.cli("backup promote --force")
     wait(lambda: both() == [{"saved", "last"}] * 2)
+
+
+def test_a_restore_to_a_time_before_a_server_was_added_leaves_that_server(hosts, directory):
+    host = hosts[0]
+    hosts.configure("backup", dir=str(directory / "backups"), continuous=True)
+    table = host.settings.pop(f"databases.{NAME}")
+    hosts.start(ROWS, nodes=1)
+    moment = restorable_moment(host)
+    host.stop()
+    host.settings[f"databases.{NAME}"] = table
+    host.start()
+    for db in (host.db, host.further):
+        wait(marks, db)
+        db.sql("INSERT INTO marks VALUES ('later')")
+    restorable_moment(host)
+
+    remarks = restore(host, "--at", moment, "--yes")
+    assert f"not restored: the database {NAME}: its backup begins after that time" in remarks
+    wait(lambda: (marks(host.db), marks(host.further)) == (set(), {"later"}))
 
 
 def test_a_recovery_refuses_a_newest_backup_that_lacks_a_server(hosts, directory):

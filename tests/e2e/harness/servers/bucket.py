@@ -80,7 +80,7 @@ class Requests(BaseHTTPRequestHandler):
             bucket.objects.pop(name, None)
             self.respond(204)
         elif "list-type" in query and not name:
-            self.respond(200, listing(bucket.listed(), query["prefix"]))
+            self.respond(200, listing(bucket.listed(), query["prefix"], query.get("delimiter")))
         elif found := bucket.objects.get(name):
             self.respond(200, *found)
         else:
@@ -105,11 +105,18 @@ class Requests(BaseHTTPRequestHandler):
         pass
 
 
-def listing(objects, prefix):
-    entries = (
+def listing(objects, prefix, delimiter):
+    def folder(name):
+        if delimiter and delimiter in name.removeprefix(prefix):
+            return name[: name.index(delimiter, len(prefix)) + 1]
+
+    objects = {name: value for name, value in objects.items() if name.startswith(prefix)}
+    folders = sorted(set(filter(None, map(folder, objects))))
+    entries = [f"<CommonPrefixes><Prefix>{name}</Prefix></CommonPrefixes>" for name in folders]
+    entries += (
         f"<Contents><Key>{name}</Key><Size>{len(content)}</Size><LastModified>"
         f"{time.strftime('%Y-%m-%dT%H:%M:%SZ', time.gmtime(stored))}</LastModified></Contents>"
         for name, (content, stored) in sorted(objects.items())
-        if name.startswith(prefix)
+        if not folder(name)
     )
     return f"<ListBucketResult>{''.join(entries)}</ListBucketResult>".encode()

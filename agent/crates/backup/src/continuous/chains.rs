@@ -49,9 +49,31 @@ impl Storage {
     /// # Errors
     /// If the storage fails, or the key is wrong.
     pub async fn restorable(&self) -> Result<Vec<RestorableSpan>> {
-        let chains = self.chains().await?;
-        let spans = pieces::join(chains.iter().flat_map(Chain::claimed_marks));
+        Ok(pieces::describe(&self.claimed_spans().await?))
+    }
+
+    /// Like [`Self::restorable`], with only the times that the log of every further database has too.
+    #[doc(hidden)]
+    pub async fn restorable_together(&self) -> Result<Vec<RestorableSpan>> {
+        let mut spans = self.claimed_spans().await?;
+        for name in self.further_databases().await? {
+            let further = self.of_database(Some(&name)).claimed_spans().await?;
+            spans = pieces::intersect(&spans, &further);
+        }
         Ok(pieces::describe(&spans))
+    }
+
+    /// Whether there is a log, and it begins after `time`.
+    pub(crate) async fn begins_after(&self, time: Timestamp) -> Result<bool> {
+        let spans = pieces::join(self.chains().await?.iter().flat_map(Chain::marks));
+        Ok(spans
+            .first()
+            .is_some_and(|first| first.from > time.as_millisecond()))
+    }
+
+    async fn claimed_spans(&self) -> Result<Vec<pieces::Span>> {
+        let chains = self.chains().await?;
+        Ok(pieces::join(chains.iter().flat_map(Chain::claimed_marks)))
     }
 
     /// Like [`Self::restorable`], with the chains that have failed a drill. Their earlier moments may be sound.

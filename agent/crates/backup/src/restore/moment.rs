@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use basic_agent_config::{Config, Settings, Sources};
+use basic_agent_config::{Config, Printable, Settings, Sources};
 use basic_agent_wiring::primary;
 use basic_primary::Replay;
 use jiff::Timestamp;
@@ -17,7 +17,7 @@ use super::directory;
 use super::source::{Failure, State};
 use crate::continuous::{Location, Storage};
 use crate::file::url;
-use crate::{Console, Error, unusable};
+use crate::{Console, Error, storage, unusable};
 
 /// The moment to restore, and where its backup is.
 pub struct PointInTime {
@@ -109,7 +109,17 @@ impl PointInTime {
         let mut state = state.map_err(|failure| explain(failure, &self.location))?;
         state.print_omitted(output);
         let mut further = BTreeMap::new();
+        let skipped = self.skipped_databases().await;
+        let skipped = skipped.map_err(|error| explain(error.into(), &self.location))?;
+        for (name, reason) in &skipped {
+            let what = format!("the database {name}: {reason}");
+            output.remark(&format!("not restored: {}", Printable::plain(&what)));
+            state.omitted.push(what);
+        }
         for (name, own) in self.settings.further_databases() {
+            if skipped.contains_key(name) {
+                continue;
+            }
             let replay = target.replay(Some(name), &own, scratch.path()).await?;
             let reading = State::read_further(
                 &self.storage,
@@ -143,6 +153,23 @@ impl PointInTime {
             omitted: state.omitted,
             report,
         })
+    }
+
+    /// The further databases that only the backup or only the settings have at that time, each with the reason.
+    async fn skipped_databases(&self) -> Result<BTreeMap<String, &'static str>, storage::Error> {
+        let stored = self.storage.further_databases().await?;
+        let unknown = |name| (name, "this node's settings do not name it");
+        let mut skipped = BTreeMap::from_iter(stored.into_iter().map(unknown));
+        for (name, _) in self.settings.further_databases() {
+            skipped.remove(name);
+            let log = self.storage.of_database(Some(name));
+            if let Some(time) = self.wanted
+                && log.begins_after(time).await?
+            {
+                skipped.insert(name.to_owned(), "its backup begins after that time");
+            }
+        }
+        Ok(skipped)
     }
 }
 

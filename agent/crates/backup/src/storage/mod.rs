@@ -33,6 +33,8 @@ pub(crate) use owner::{Owner, Title};
 
 /// Requests in flight.
 pub(crate) const CONCURRENCY: usize = 4;
+/// The folder with the logs of the further databases.
+const DATABASES: &str = "databases";
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -122,7 +124,15 @@ impl Storage {
     pub(crate) fn of_database(&self, name: Option<&str>) -> Self {
         Self {
             store: self.store.clone(),
-            scope: name.map_or_else(String::new, |name| format!("databases/{name}/")),
+            scope: name.map_or_else(String::new, |name| format!("{DATABASES}/{name}/")),
+        }
+    }
+
+    /// The names of the further databases that have a log here.
+    pub(crate) async fn further_databases(&self) -> Result<Vec<String>> {
+        match &self.store {
+            Store::Bucket(repository) => repository.folders(DATABASES).await,
+            Store::Directory(it) => blocking(it, |it| Ok(it.list(DATABASES)?)).await,
         }
     }
 
@@ -287,8 +297,10 @@ pub(crate) mod tests {
     async fn a_further_databases_log_is_apart_from_the_first_ones() {
         let (_directory, whole) = storage("k");
         let further = whole.of_database(Some("ai"));
+        assert!(whole.further_databases().await.unwrap().is_empty());
         whole.put_announced("chains", "1", vec![1]).await.unwrap();
         further.put_announced("chains", "2", vec![2]).await.unwrap();
+        assert_eq!(whole.further_databases().await.unwrap(), ["ai"]);
         assert_eq!(whole.list_with_announced("chains").await.unwrap(), ["1"]);
         assert_eq!(further.list_with_announced("chains").await.unwrap(), ["2"]);
         further

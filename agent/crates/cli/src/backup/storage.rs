@@ -51,7 +51,7 @@ impl List {
             let repository = access.open(&url)?;
             let catalog = repository.catalog().await.map_err(unusable)?;
             let mut report = BackupReport::default();
-            let spans = Storage::from(repository).restorable().await;
+            let spans = Storage::from(repository).restorable_together().await;
             report.restorable = Some(spans.map_err(unusable)?).filter(|spans| !spans.is_empty());
             report.directory = url.to_string();
             report.encrypted = true;

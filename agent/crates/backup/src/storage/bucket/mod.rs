@@ -224,6 +224,16 @@ impl Repository {
         self.list_in(&*session.store, folder).await
     }
 
+    /// The folders in a folder, without a listing of what they hold.
+    pub(crate) async fn folders(&self, folder: &str) -> Result<Vec<String>> {
+        let (session, folder) = (self.session().await?, self.path(folder));
+        let listing = session.store.list_with_delimiter(Some(&folder)).await?;
+        let prefixes = listing.common_prefixes.iter();
+        Ok(prefixes
+            .filter_map(|prefix| prefix.filename().map(str::to_owned))
+            .collect())
+    }
+
     /// The names in a folder, for which the storage is asked to begin after `name`.
     pub(crate) async fn list_after(&self, folder: &str, name: &str) -> Result<Vec<String>> {
         let session = self.session().await?;
