@@ -36,6 +36,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the nodes may take to hear of a writer, as just after the mirror was turned on.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a new cluster may take to begin its first snapshot.
+const FIRST_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(20);
 /// A first snapshot reads and copies every file.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
@@ -152,7 +154,11 @@ impl Mirror {
         });
         self.handle(ADOPT, Self::adopt);
         self.handle(BLUEPRINT, |this, ()| async move {
-            // Just after the set-up, the first snapshot may still be reading large trees or images.
+            // Just after the set-up, the first snapshot waits until this node leads and its app has passed a check, ...
+            let mut own = this.own.subscribe();
+            let has_snapshot = own.wait_for(|own| own.head.is_some() || !this.is_on());
+            drop(timeout(FIRST_SNAPSHOT_TIMEOUT, has_snapshot).await);
+            // ... and may then be reading large trees or images.
             this.flush_within(Some(this.node()), COMMAND_TIMEOUT)
                 .await?;
             this.blueprint().await
