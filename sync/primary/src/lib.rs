@@ -52,9 +52,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{sleep_until, timeout};
 
-pub use admin::{examine, shell, uninstall};
 #[doc(hidden)]
 pub use admin::{StoredData, installed_version, missing_extensions, stored_data, used_extensions};
+pub use admin::{examine, shell, uninstall};
 pub use backup::drill::{Checked, check_dump, check_sqlite};
 #[doc(hidden)]
 pub use backup::empty_server::try_server;

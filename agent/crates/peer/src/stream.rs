@@ -1,6 +1,7 @@
 //! One authenticated connection to or from a peer.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::io;
 use std::os::fd::AsFd;
 use std::pin::Pin;
@@ -11,6 +12,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
 use tokio_rustls::TlsStream;
 
 use super::generation::{Ended, Generation};
@@ -24,12 +26,40 @@ const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// The largest TCP segment between agents. With its headers it fits the smallest MTU that IPv6 allows.
 const SEGMENT_BYTES_MAX: u32 = 1220;
 
+/// The kernel repeats a lost handshake only after a second, and then waits three seconds before any retransmission on
+/// that connection. So a further attempt begins at this interval, ...
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
+/// ... until there are this many.
+const ATTEMPTS_MAX: usize = 4;
+
 /// The socket under TLS.
 pub(super) type Socket = BufReader<TcpStream>;
 
+/// Returns the outcome of the attempt that ends first.
+pub(super) async fn connect(address: std::net::SocketAddr) -> io::Result<TcpStream> {
+    first_of(|| connect_once(address)).await
+}
+
+async fn first_of<F: Future>(mut attempt: impl FnMut() -> F) -> F::Output {
+    let mut attempts = Vec::new();
+    loop {
+        attempts.push(Box::pin(attempt()));
+        let is_last = attempts.len() == ATTEMPTS_MAX;
+        let first = poll_fn(|context| {
+            let mut outcomes = attempts.iter_mut().map(|it| it.as_mut().poll(context));
+            outcomes.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        });
+        if is_last {
+            return first.await;
+        } else if let Ok(outcome) = timeout(ATTEMPT_INTERVAL, first).await {
+            return outcome;
+        }
+    }
+}
+
 /// Connects with small segments in both directions. A VPN or a virtual switch with a wrong MTU drops large packets
 /// silently, so heartbeats would arrive while replication and requests hang.
-pub(super) async fn connect(address: std::net::SocketAddr) -> io::Result<TcpStream> {
+async fn connect_once(address: std::net::SocketAddr) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()?
     } else {
@@ -191,4 +221,33 @@ pub fn configure(stream: &TcpStream, unheard_max: Duration) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(unheard_max))?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    /// The number of the attempt that wins if each takes that many milliseconds, and the time until then.
+    async fn race(milliseconds: [u64; ATTEMPTS_MAX]) -> (usize, u128) {
+        let began = Instant::now();
+        let mut attempts = milliseconds.into_iter().enumerate();
+        let winner = first_of(|| {
+            let (number, takes) = attempts.next().expect("the attempts are limited");
+            async move {
+                sleep(Duration::from_millis(takes)).await;
+                number
+            }
+        });
+        (winner.await, began.elapsed().as_millis())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lost_handshake_is_repeated_before_the_kernel_would() {
+        assert_eq!(race([10, 1, 1, 1]).await, (0, 10));
+        assert_eq!(race([1000, 10, 1, 1]).await, (1, 260));
+        assert_eq!(race([300; 4]).await, (0, 300));
+        assert_eq!(race([9000; 4]).await, (0, 9000));
+    }
 }

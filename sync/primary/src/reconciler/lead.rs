@@ -35,8 +35,10 @@ const LOSSY_TRANSACTIONS_MAX: Duration = Duration::from_millis(500);
 const PROCESSES_MAX: Duration = Duration::from_secs(20);
 /// How long the server may take to stop writing, and the successor to receive the rest.
 const QUIESCE_MAX: Duration = Duration::from_secs(2);
-/// The same on a host that loses packets. If its server stopped before the successor had the rest, it would stay the writer.
-const LOSSY_QUIESCE_MAX: Duration = Duration::from_secs(10);
+/// The same on a host that loses packets. Its streams keep breaking, and its standbys have what it has acknowledged, ...
+const LOSSY_QUIESCE_MAX: Duration = Duration::from_millis(500);
+/// ... unless it has none.
+const LOSSY_LONE_QUIESCE_MAX: Duration = Duration::from_secs(10);
 /// A promotion that takes longer is reported.
 const PROMOTION_NOTICE: Duration = Duration::from_secs(3);
 const WARNINGS_INTERVAL: Duration = Duration::from_secs(30);
@@ -79,16 +81,16 @@ impl Reconciler {
                 error = self.require_standbys(&connection) => Err(error),
                 error = self.follow_resets(&server) => Err(error),
                 () = self.collect_warnings(&server) => pending().await,
-                has_quiesced = self.drain(&connection) => Ok(has_quiesced),
+                may_keep_running = self.drain(&connection) => Ok(may_keep_running),
             }
         };
-        let has_quiesced = tokio::select! {
+        let may_keep_running = tokio::select! {
             outcome = self.supervise(&server, leading) => outcome?,
             // A server that was a standby may still be connecting to its last source.
             never = self.refuse_upstream() => never,
         };
         // On a full disk the server cannot finish its commits. The standbys have those that it acknowledged.
-        if !has_quiesced && !self.primary.view().local.is_full {
+        if !may_keep_running && !self.primary.view().local.is_full {
             // The server sends the rest of its log to the standbys before it exits.
             tokio::select! {
                 stopped = server.process.stop() => stopped?,
@@ -332,7 +334,7 @@ impl Reconciler {
         }
     }
 
-    /// Waits for a handover, and ends the clients' work. Returns whether the server has stopped writing.
+    /// Waits for a handover, and ends the clients' work. Returns whether the role can move while the server runs.
     async fn drain(&self, connection: &ReconnectingSession) -> bool {
         let primary = &self.primary;
         loop {
@@ -364,12 +366,23 @@ impl Reconciler {
             self.until_successor_has(&end).await;
             Ok::<_, Error>(true)
         };
-        let limit = if primary.view().host.is_lossy {
-            LOSSY_QUIESCE_MAX
-        } else {
-            QUIESCE_MAX
+        let (is_lossy, is_alone) = {
+            let view = primary.view();
+            let is_alone = view
+                .record()
+                .is_none_or(|record| record.standbys.is_empty());
+            (view.host.is_lossy, is_alone)
         };
-        timeout(limit, quiescing).await == Ok(Ok(true))
+        let limit = match (is_lossy, is_alone) {
+            (false, _) => QUIESCE_MAX,
+            (true, false) => LOSSY_QUIESCE_MAX,
+            (true, true) => LOSSY_LONE_QUIESCE_MAX,
+        };
+        match timeout(limit, quiescing).await {
+            Ok(has_quiesced) => has_quiesced == Ok(true),
+            // If its server stopped now, a host that loses packets would take the role again before the others noticed.
+            Err(_) => is_lossy,
+        }
     }
 
     /// Waits for the requests, then for the writer's processes, and then for the other clients' transactions.

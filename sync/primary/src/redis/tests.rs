@@ -106,7 +106,7 @@ fn redis_moves_towards_a_cluster_writer_to_which_the_link_is_cut() {
     view.note_lossy_cluster_writer();
     view.peers.remove("c");
     view.note_lossy_cluster_writer();
-    assert_eq!(wanted(&view), [true, true, true]);
+    assert_eq!(wanted(&view), [true, true, false]);
     view.peers.insert("c".to_owned(), Status::default());
     view.note_lossy_cluster_writer();
     assert_eq!(wanted(&view), [false, false, true]);

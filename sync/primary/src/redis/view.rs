@@ -647,13 +647,13 @@ impl View {
 
     /// Whether Redis should move to this node. Its place is on the cluster's writer, where the app may run alone. If the
     /// link to that one is cut, a node that reaches both passes it on. A link that loses packets comes and goes, so Redis
-    /// then stays where it is.
+    /// then leaves that writer, and stays on any other node.
     pub(super) fn is_wanted(&self, node: &str) -> bool {
         let Some(record) = &self.cluster else {
             return true;
         };
         if self.lossy_cluster_writer.as_ref() == Some(&record.writer.name) {
-            return true;
+            return record.writer.name != node;
         }
         match self.status(&record.writer.name) {
             Some(_) => record.writer.name == node,
