@@ -104,7 +104,7 @@ pub(super) async fn test(
         output.document(&response.body)?;
     } else {
         output.text(&describe(&list))?;
-        for store in crate::public::stores(&client).await {
+        for store in crate::public::stores(&client, output).await {
             let loss = crate::public::loss_of(&store.name, &store.node);
             output.remark(format_args!(
                 "warning: the test does not cover the loss of a store: {}",

@@ -160,7 +160,7 @@ impl Remove {
             Some(false) => Verb::Unregister,
             _ => Verb::Remove,
         };
-        let stores = crate::public::stores(client).await;
+        let stores = crate::public::stores(client, output).await;
         for store in stores.iter().filter(|store| store.node == *node) {
             let loss = crate::public::loss_of(&store.name, node);
             output.remark(format_args!("warning: {}", Printable::plain(&loss)));

@@ -4,8 +4,8 @@ use std::time::SystemTime;
 
 use basic_agent_api_types::public::{AddressList, AddressStatus, Proof, ProofList, StoreStatus};
 
-use crate::client::{Client, Target};
-use crate::output::shown;
+use crate::client::{Client, ClientError, Target};
+use crate::output::{Output, shown};
 use crate::time::age_of;
 
 /// An older agent lacks both routes, and then there are no lines.
@@ -26,11 +26,19 @@ pub(super) async fn lines(client: &Client) -> String {
         .collect()
 }
 
-/// The stores that stay on one host. An older agent has none.
-pub(super) async fn stores(client: &Client) -> Vec<StoreStatus> {
-    let response = client.get(Target::new("/v1/addresses")).await.ok();
-    let list = response.and_then(|it| it.json::<AddressList>().ok());
-    list.unwrap_or_default().stores
+/// The stores that stay on one host, for a warning. An older agent has none. Any other failure is a warning itself.
+pub(super) async fn stores(client: &Client, output: &mut Output) -> Vec<StoreStatus> {
+    let response = client.get(Target::new("/v1/addresses")).await;
+    match response.and_then(|it| it.json::<AddressList>()) {
+        Ok(list) => list.stores,
+        Err(ClientError::Refused { refusal }) if refusal.status() == 404 => Vec::new(),
+        Err(error) => {
+            output.remark(format_args!(
+                "warning: cannot tell whether a store stays on one host: {error}"
+            ));
+            Vec::new()
+        }
+    }
 }
 
 /// What the loss of the keeping host would cost.

@@ -217,7 +217,8 @@ pub fn has_whole(text: &str, part: &str) -> bool {
 }
 
 /// Whether it is a usual name for a directory of dependencies, caches or logs.
-pub(crate) fn is_disposable_name(name: &str) -> bool {
+#[doc(hidden)]
+pub fn is_disposable_name(name: &str) -> bool {
     DISPOSABLE_DIRECTORIES.contains(&name)
 }
 

@@ -134,7 +134,10 @@ impl Neighbor {
     pub fn store_product(&self) -> Option<&'static str> {
         let programs = Vec::from_iter(self.app.family.iter().map(|it| &*it.name));
         let address = self.called_at.as_ref()?;
-        let unit = self.unit.as_deref().unwrap_or_default();
+        // A unit such as `kafka-bridge` may be the app's own client of that product.
+        let names_product = |unit: &&str| self.is_infrastructure || !unit.contains(['-', '_']);
+        let unit = self.unit.as_deref().filter(names_product);
+        let unit = unit.unwrap_or_default();
         // A container engine hides a database server too.
         let contained = match Service::usually_at(address).filter(|_| !self.can_be_inspected()) {
             Some(Service::Mongo) => Some("mongod"),

@@ -24,6 +24,8 @@ use crate::inspect::service::{Server, Service};
 use crate::inspect::sockets::{self, Address};
 
 const FAMILY: &str = "stores";
+/// The ports of web servers and mail relays. Every host runs its own, and their open files are no data of the app.
+const SHARED_PORTS: [u16; 5] = [25, 80, 443, 465, 587];
 const PATHS_MAX: usize = 16;
 /// The id of a first node that has none, as on a host that is named `localhost`.
 const FIRST_ID: &str = "n1";
@@ -75,8 +77,9 @@ pub(super) fn decide(
         let called = addresses_of(program);
         let upstreams = program.app.called(&Usage::default());
         for address in BTreeSet::from_iter(called.iter().chain(&upstreams)) {
-            let is_web = matches!(address, Address::Ip(own) if [80, 443].contains(&own.port()));
-            if is_web || is_kept(plan, address) || server_at(program, address).is_some() {
+            let is_shared =
+                matches!(address, Address::Ip(own) if SHARED_PORTS.contains(&own.port()));
+            if is_shared || is_kept(plan, address) || server_at(program, address).is_some() {
                 continue;
             }
             let found = neighbors::find(std::slice::from_ref(address), &[], &known);
@@ -303,7 +306,12 @@ fn check_dependents(plan: &Plan) -> Result<()> {
 
 fn refuse_copy(name: &str, store: &Table) -> Result<()> {
     let text = |key| store.get(key).and_then(Item::as_str);
-    let is_enabled = |unit: &&str| units::property(unit, "UnitFileState") == "enabled";
+    let state = |unit: &str| units::property(unit, "UnitFileState");
+    // Debian starts an instance such as `postgresql@17-main` through the unit of its template's name.
+    let is_enabled = |unit: &&str| match (state(unit).as_str(), unit.split_once('@')) {
+        ("enabled-runtime", Some((name, _))) => state(&format!("{name}.service")) == "enabled",
+        (own, _) => own == "enabled",
+    };
     let taken = ports_of(store).find(|port| !listeners(*port).is_empty());
     let what = match (taken, text("unit").filter(is_enabled)) {
         (Some(port), _) => format!("a program of this host listens on port {port}"),
@@ -313,7 +321,7 @@ fn refuse_copy(name: &str, store: &Table) -> Result<()> {
     let keeper = text("node").unwrap_or_default();
     Err(refuse(
         format!("{what}, and a second copy would split the data of the store {name} on {keeper}"),
-        "move any data that only this copy has to that store, and then stop and disable the copy",
+        "move any data that only this copy has to that store, and then stop the copy, and mask its unit",
     ))
 }
 
@@ -359,11 +367,13 @@ fn open_files(app: &App) -> BTreeSet<PathBuf> {
 }
 
 fn is_data(file: &Path) -> bool {
-    let is_transient = ["/var/cache", "/var/log", "/var/spool", "/var/tmp"]
+    let is_transient = ["/var/spool", "/var/tmp"]
         .iter()
         .any(|tree| file.starts_with(tree));
+    let mut directories = file.ancestors().skip(1).map(file_name);
     !is_transient
-        && file.parent() != Some(Path::new("/tmp"))
+        && !file.starts_with("/tmp")
+        && !directories.any(names::is_disposable_name)
         && !names::is_lock(file)
         && !names::is_disposable_file(file)
 }
@@ -477,6 +487,11 @@ mod tests {
             "/var/lib/postfix/master.lock",
             "/var/spool/postfix/incoming/1",
             "/tmp/upload",
+            "/tmp/api/upload",
+            "/var/cache/api/index.bin",
+            "/var/log/api/requests",
+            "/srv/api/cache/index.bin",
+            "/srv/api/logs/2027/requests.txt",
         ] {
             assert!(!is_data(file.as_ref()), "{file}");
         }

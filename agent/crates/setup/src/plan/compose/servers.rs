@@ -323,6 +323,8 @@ fn decide_database(
                 "remove that service, because the agent keeps copies of its own on the other hosts",
             ));
         }
+    } else if has_several {
+        plan.note(format!("the server in the container {name} cannot be asked whether it replicates another one, because its variables give no login. If it does, remove that service first"));
     }
     let url = local.url("USER", "NAME").replace('@', ":PASSWORD@");
     let login = match slot.name {
