@@ -373,7 +373,13 @@ impl View {
         let relaying = || nodes().filter(|(_, status)| status.relaying);
         let has_alternative = relaying()
             .any(|(node, status)| !status.host.is_out_of_rotation && is_sound(node, &status.host));
+        // While a writer that loses packets hands over, the others' health checks wait for it. Their requests then end
+        // sooner than those that are sent to it.
+        let is_moving = self.record().is_some_and(|it| it.phase != Phase::Open);
+        let avoids_loss =
+            is_moving && relaying().any(|(node, status)| is_sound(node, &status.host));
         relaying()
+            .filter(|(_, status)| !(avoids_loss && status.host.is_lossy && status.host.is_impaired))
             .filter(|(node, status)| !has_alternative || is_sound(node, &status.host))
             .map(|(node, _)| node.clone())
             .collect()
@@ -658,6 +664,23 @@ mod tests {
         view.local.promoted = view.election.preparing();
         view.election.prepared(view.local.promoted.unwrap());
         view
+    }
+
+    #[test]
+    fn a_lossy_host_gets_no_requests_while_the_others_wait_for_a_handover() {
+        let mut view = promoted_writer(Instant::now());
+        view.own.relaying = true;
+        view.own.host.is_lossy = true;
+        view.own.host.is_impaired = true;
+        let other = view.peers.entry("b".to_owned()).or_default();
+        other.relaying = true;
+        other.host.is_out_of_rotation = true;
+        view.quorum.record.as_mut().unwrap().phase = Phase::Open;
+        assert_eq!(Vec::from_iter(view.serving()), ["a", "b"]);
+
+        let successor = Node::new("b", 2);
+        view.quorum.record.as_mut().unwrap().phase = Phase::Draining { successor };
+        assert_eq!(Vec::from_iter(view.serving()), ["b"]);
     }
 
     #[test]
