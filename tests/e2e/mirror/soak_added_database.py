@@ -88,6 +88,10 @@ def test_a_server_is_added_survives_its_host_and_is_given_back(hosts):
     assert "run this on the writer" in refused(third)
     by_hand = "basic-agent configure --set databases.scores.data_dir=/x"
     assert "--add-database" in refused(first, by_hand)
+    assert "is that of [database]" in refused(first, "basic-agent configure --add-database 3306")
+    store = "basic-agent configure --set stores.x.node={} --set stores.x.addresses=127.0.0.1:{}"
+    assert "is no node of this cluster" in refused(first, store.format("n9", 7700))
+    assert "the agent's own" in refused(first, store.format(first.name, 9401))
     control = "/usr/share/postgresql/17/extension/citext.control"
     server = "/usr/lib/postgresql/17/bin/postgres"
     for path, sign in (control, "citext"), (server, "install the cluster's server"):
@@ -146,3 +150,21 @@ def test_a_failure_on_the_last_node_gives_every_server_back(hosts):
     wait_settled(cluster)
     print(first.sh(f"{COMMAND} 2>&1"))
     assert scores(wait_together(cluster)) >= rows
+
+
+def test_after_an_interruption_the_writer_returns_to_the_host_with_the_data(hosts):
+    first, second = cluster = hosts(2)
+    set_up_without_it(cluster)
+    first.sh(f"systemd-run --unit adding -p StandardError=file:/run/adding {COMMAND} --yes")
+    wait(first.sh, f"grep 'changing {second.name}' /run/adding")
+    # The command is frozen while the other node changes itself, so it never reaches this one.
+    wait(second.sh, f"grep -F '[databases.scores]' {SETTINGS}")
+    first.sh("systemctl kill --signal STOP adding")
+    wait(second.sh, "basic-agent database --name scores status 2>&1 | grep -F 'waiting for'")
+    first.sh("systemctl kill --signal KILL adding")
+
+    wait(first.sh, f"basic-agent handover {second.name}")
+    wait(lambda: wait_writer(cluster, "front") is first)
+    add(first, "b")
+    wait(first.sh, f"{COMMAND} --yes")
+    assert scores(wait_together(cluster)) == {"a", "b"}

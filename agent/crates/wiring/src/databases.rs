@@ -251,7 +251,7 @@ impl Server {
         let pausing = pause::follow(parts.records.clone(), voter.clone());
         let source = AwaitedSource::find(settings);
         let awaits_source = source.is_some();
-        let awaiting = source::hold(source, primary.clone());
+        let awaiting = source::hold(source, primary.clone(), parts.first.clone()?);
         let server = Self {
             name: name.to_owned(),
             awaits_source,

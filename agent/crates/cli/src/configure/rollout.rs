@@ -16,6 +16,7 @@ use basic_agent_autopilot::rollout::{
 use basic_agent_control::rpc;
 use basic_agent_peer::Connector;
 use basic_agent_setup::configure::change::{Change, Phase, Records};
+use basic_agent_setup::configure::edits::Edit;
 use basic_agent_setup::configure::local;
 use basic_agent_setup::configure::remote::{self, Ability, Request, Response};
 use serde::de::DeserializeOwned;
@@ -87,6 +88,14 @@ struct Node {
     address: Option<SocketAddr>,
 }
 
+/// The node that an edit of `[stores.NAME] node` names.
+fn keeper_named_by(edit: &Edit) -> Option<&str> {
+    let is_keeper =
+        matches!(&edit.key[..], [family, _, key] if family == "stores" && key == "node");
+    let value = edit.value.as_deref().filter(|_| is_keeper)?;
+    Some(value.trim().trim_matches(['"', '\'']))
+}
+
 impl<'a> Rollout<'a> {
     /// Has each node check the change, and shows what each would do. Nothing is changed.
     pub(super) fn plan(
@@ -112,6 +121,14 @@ impl<'a> Rollout<'a> {
             .then(|| Roles::of(agent))
             .transpose()?
             .flatten();
+        let is_member = |id: &str| id == own_id || others.iter().any(|member| member.id == id);
+        let edits = shared.iter().flat_map(|change| &change.edits);
+        if let Some(id) = edits.filter_map(keeper_named_by).find(|id| !is_member(id)) {
+            return Err(failure(format!(
+                "{} cannot keep a store, because it is no node of this cluster; `basic-agent status` lists them. Nothing was changed",
+                shown(id)
+            )));
+        }
         others.retain(|_| shared.is_some());
         let cluster = shared.map(|change| {
             let connector = agent.connector(&own_id)?;

@@ -447,6 +447,15 @@ pub(super) fn load(old: &str, new: &DocumentMut, change: &Change) -> Result<(Loa
             "correct the change; keys that need each other go in one command",
         )
     })?;
+    let settings = loaded.settings();
+    for port in [settings.api.listen.port(), settings.peer.listen.port()] {
+        if let Some((name, _)) = settings.store_at(port) {
+            return Err(refuse(
+                format!("the store {name} cannot have the port {port}, which is the agent's own"),
+                "name the port at which the app reaches that store",
+            ));
+        }
+    }
     let reloaded = running.and_then(|it| it.reread().ok());
     Ok((
         loaded,

@@ -90,6 +90,15 @@ pub fn change(given: &str, own_id: &str) -> Result<Addition> {
         ));
     }
     let target = Target::parse(given)?;
+    if has_relay_at(&settings, &target.address) {
+        return Err(refuse(
+            format!(
+                "the server at {} is that of [database], and is replicated with all of its databases",
+                target.address
+            ),
+            "name another server",
+        ));
+    }
     if let Some(name) = name_at(&settings, &target.address) {
         return match host_file::read(marker(&settings, &name))? {
             None => Ok(Addition::Present(name)),
@@ -332,9 +341,9 @@ fn settings_files(command: &[String]) -> impl Iterator<Item = &Path> {
     words.filter_map(named).map(Path::new)
 }
 
-/// The further server whose relay is at this address.
-fn name_at(settings: &Settings, address: &Address) -> Option<String> {
-    let is_at = |own: &Settings| match address {
+/// Whether the server of `[database]` is at this address.
+fn has_relay_at(own: &Settings, address: &Address) -> bool {
+    match address {
         Address::Ip(address) => {
             let endpoint = own.database.url().and_then(|url| url.endpoint());
             endpoint.is_some_and(|endpoint| endpoint.port == address.port())
@@ -343,8 +352,13 @@ fn name_at(settings: &Settings, address: &Address) -> Option<String> {
             (own.database.server()).is_some_and(|server| server.socket.as_ref() == Some(path))
         }
         _ => false,
-    };
-    let found = settings.further_databases().find(|(_, own)| is_at(own));
+    }
+}
+
+/// The further server whose relay is at this address.
+fn name_at(settings: &Settings, address: &Address) -> Option<String> {
+    let mut servers = settings.further_databases();
+    let found = servers.find(|(_, own)| has_relay_at(own, address));
     found.map(|(name, _)| name.to_owned())
 }
 

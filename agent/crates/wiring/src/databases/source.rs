@@ -4,18 +4,20 @@
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use basic_agent_config::Settings;
 use basic_primary::Primary;
-use basic_sql::Primary as _;
+use basic_sql::{Consent, Primary as _};
 use tokio::time::sleep;
-use tracing::warn;
+use tracing::{info, warn};
 
 /// The file in a further server's state directory that has the source's id, until this node has a copy.
 #[doc(hidden)]
 pub const AWAITED_SOURCE_FILE: &str = "awaited-source";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A source that has restarted in the course of the change gets this long to run the server.
+const RETURN_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct AwaitedSource {
@@ -45,9 +47,13 @@ impl AwaitedSource {
 }
 
 /// Forbids the founding at once. The task allows it again once this node has a copy, and never returns.
+///
+/// If the change was interrupted, only the source's app reaches the server. So this node gives that one the role of the
+/// `first` server's writer back.
 pub(super) fn hold(
     source: Option<AwaitedSource>,
     primary: Primary,
+    first: Primary,
 ) -> impl Future<Output = ()> + Send {
     if let Some(AwaitedSource { node, .. }) = &source {
         primary.set_isolation(Some(format!(
@@ -55,8 +61,23 @@ pub(super) fn hold(
         )));
     }
     async move {
-        if let Some(AwaitedSource { file, .. }) = source {
+        if let Some(AwaitedSource { file, node }) = source {
+            let mut misplaced_since = None;
             while !primary.is_ready() {
+                let is_misplaced = first.is_open_writer() && first.successors().contains(&node);
+                if !is_misplaced {
+                    misplaced_since = None;
+                } else if misplaced_since.get_or_insert_with(Instant::now).elapsed() >= RETURN_DELAY
+                {
+                    misplaced_since = None;
+                    info!(
+                        node,
+                        "moving the writer to the only node that has an added database"
+                    );
+                    if let Err(error) = first.change_writer(&node, Consent::Vote).await {
+                        warn!(node, %error, "the writer stays on this node");
+                    }
+                }
                 sleep(POLL_INTERVAL).await;
             }
             if let Err(error) = std::fs::remove_file(&file) {
