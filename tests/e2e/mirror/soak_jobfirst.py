@@ -92,8 +92,12 @@ def wait_well(cluster):
 
 def programs(host, visitors):
     """What the programs of one host say of themselves. Its own port is not passed through."""
-    path = f"/api/v1/marks/{visitors.new_id()}"
-    return wait(lambda: host.request(path, "", port=8080).expect(200).json())
+
+    # A request that fails may have stored its id, so each attempt has a new one.
+    def ask():
+        return host.request(f"/api/v1/marks/{visitors.new_id()}", "", port=8080).expect(200).json()
+
+    return wait(ask)
 
 
 def releases(cluster, visitors):

@@ -116,7 +116,7 @@ fn removing_a_running_node_needs_confirmation() {
         "{}",
         unconfirmed.stderr
     );
-    assert_eq!(server.lines(), ["GET /v1/members"]);
+    assert_eq!(server.lines(), ["GET /v1/members", "GET /v1/addresses"]);
 
     let removed = run(&["remove", "n2", "--yes", "--api", &server.url()]);
     assert_eq!(removed.code, 0, "{}", removed.stderr);
