@@ -189,7 +189,8 @@ def test_a_restore_to_a_time_before_a_server_was_added_leaves_that_server(hosts,
         db.sql("INSERT INTO marks VALUES ('later')")
     restorable_moment(host)
 
-    remarks = restore(host, "--at", moment, "--yes")
+    with host.network:
+        remarks = restore(host, "--at", moment, "--yes")
     assert f"not restored: the database {NAME}: its backup begins after that time" in remarks
     wait(lambda: (marks(host.db), marks(host.further)) == (set(), {"later"}))
 
