@@ -84,6 +84,9 @@ pub fn open_with(path: impl AsRef<Path>, flags: OFlags, mode: u32) -> io::Result
     if !is_guarded() {
         return Ok(rustix::fs::open(path, flags | OFlags::CLOEXEC, raw_mode(mode))?.into());
     }
+    if let Some(handle) = walk::handle_without_links(path, flags) {
+        return Ok(handle.into());
+    }
     let writes = flags.intersects(OFlags::WRONLY | OFlags::RDWR | OFlags::CREATE);
     let intent = if writes { Intent::Write } else { Intent::Read };
     if flags.intersects(OFlags::NOFOLLOW | OFlags::EXCL) {

@@ -131,6 +131,20 @@ pub(super) fn walk(path: &Path) -> io::Result<Walked> {
     Ok(Walked { place, links })
 }
 
+/// Opens a mere handle in one system call, if `flags` ask for one and the path has no link to check.
+#[cfg(target_os = "linux")]
+pub(super) fn handle_without_links(path: &Path, flags: OFlags) -> Option<OwnedFd> {
+    use rustix::fs::{ResolveFlags, openat2};
+    let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::empty());
+    let open = || openat2(CWD, path, flags, mode, ResolveFlags::NO_SYMLINKS).ok();
+    flags.contains(HANDLE).then(open)?
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn handle_without_links(_: &Path, _: OFlags) -> Option<OwnedFd> {
+    None
+}
+
 pub(super) fn enter(parent: impl AsFd, name: &Path, flags: OFlags) -> rustix::io::Result<OwnedFd> {
     let flags = flags | HANDLE | OFlags::DIRECTORY | OFlags::CLOEXEC;
     openat(parent, name, flags, Mode::empty())
