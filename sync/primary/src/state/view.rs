@@ -18,6 +18,9 @@ use crate::state::local::{Local, Processes, Sample, Service};
 use crate::state::requests::Requests;
 use crate::state::status::{Candidacy, Role, Status};
 
+/// How long after a change of the writer an app's health check may still show the wait for it.
+const HEALTH_RECOVERY: Duration = Duration::from_secs(5);
+
 /// The state that the reconciler works towards.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Goal {
@@ -88,6 +91,8 @@ pub(crate) struct View {
     /// The first version of the record's term that this node has seen, and when.
     pub(crate) term: Option<Version>,
     pub(crate) term_started: Instant,
+    /// The apps may not yet have passed a health check in this term.
+    is_term_new: bool,
     pub(crate) local: Local,
     /// `local.member` has been set since the agent started. The reconciler erases it when it finds another cluster.
     pub(crate) was_member: bool,
@@ -146,6 +151,7 @@ impl Store for View {
             self.held = None;
             self.requests.end_term();
         }
+        self.is_term_new = now < self.term_started + HEALTH_RECOVERY;
         if let Some(writer) = self.record().and_then(|record| self.leader(record)) {
             self.lags = writer.host.lagging.contains(&self.config.node);
         }
@@ -195,6 +201,7 @@ impl View {
             election: Election::default(),
             term: None,
             term_started: now,
+            is_term_new: false,
             local: Local::default(),
             was_member: false,
             own: Status::default(),
@@ -373,9 +380,9 @@ impl View {
         let relaying = || nodes().filter(|(_, status)| status.relaying);
         let has_alternative = relaying()
             .any(|(node, status)| !status.host.is_out_of_rotation && is_sound(node, &status.host));
-        // While a writer that loses packets hands over, the others' health checks wait for it. Their requests then end
-        // sooner than those that are sent to it.
-        let is_moving = self.record().is_some_and(|it| it.phase != Phase::Open);
+        // While a writer that loses packets hands over, the others' health checks wait for it, and they pass again only
+        // some time later. Their requests still end sooner than those that are sent to it.
+        let is_moving = self.is_term_new || self.record().is_some_and(|it| it.phase != Phase::Open);
         let avoids_loss =
             is_moving && relaying().any(|(node, status)| is_sound(node, &status.host));
         relaying()
@@ -668,14 +675,21 @@ mod tests {
 
     #[test]
     fn a_lossy_host_gets_no_requests_while_the_others_wait_for_a_handover() {
-        let mut view = promoted_writer(Instant::now());
-        view.own.relaying = true;
-        view.own.host.is_lossy = true;
-        view.own.host.is_impaired = true;
+        let now = Instant::now();
+        let mut view = promoted_writer(now);
+        let observe = |view: &mut View, time| {
+            view.observe(time);
+            view.own.relaying = true;
+            view.own.host.is_lossy = true;
+            view.own.host.is_impaired = true;
+        };
         let other = view.peers.entry("b".to_owned()).or_default();
         other.relaying = true;
         other.host.is_out_of_rotation = true;
         view.quorum.record.as_mut().unwrap().phase = Phase::Open;
+        observe(&mut view, now);
+        assert_eq!(Vec::from_iter(view.serving()), ["b"]);
+        observe(&mut view, now + HEALTH_RECOVERY);
         assert_eq!(Vec::from_iter(view.serving()), ["a", "b"]);
 
         let successor = Node::new("b", 2);
