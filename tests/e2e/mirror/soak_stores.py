@@ -2,7 +2,7 @@
 
 import time
 
-from harness.steps.systemd import set_up, wait_writer
+from harness.steps.systemd import drop_in, set_up, wait_writer
 from harness.support import wait
 from mirror.servers import findings, get, setup, wait_settled
 
@@ -59,6 +59,12 @@ Section: database
 Architecture: all
 Maintainer: test
 Description: test
+"""
+SQLITE = "sqlite:/var/lib/front/front.db"
+# One of the app's programs. With arguments, it runs Python with those.
+IDLE = """#!/usr/bin/python3
+import signal, subprocess, sys
+subprocess.call([sys.executable, *sys.argv[1:]]) if sys.argv[1:] else signal.pause()
 """
 COPY = f"systemd-run --unit copy python3 -m http.server --bind 127.0.0.1 {PORT}"
 
@@ -165,3 +171,67 @@ connection.sendall(b"\\n"); connection.recv(9); open("/run/connected", "w"); con
     writer = wait_writer(cluster, "front")
     wait(add, writer, "")
     assert add(writer, "d") == ["abd"] * 2
+
+
+def test_the_plan_leaves_no_store_to_be_split(hosts):
+    """None of these servers can be taken over, and none is a service that the app calls."""
+    [host] = hosts(1)
+    redis = "/bin/sh -c 'redis-server --port 6390 & wait'"
+    listener = "-m http.server --bind 127.0.0.1"
+    addresses = "REDIS_URL=redis://127.0.0.1:6390 REPORTS_URL=postgres://me@127.0.0.1:5544/reports"
+    units = {
+        "queue": ("queue", "", redis),
+        # These stand for the program that publishes a container's port, and for its server.
+        "engine": ("root", "", f"/usr/local/bin/docker-proxy {listener} 5544"),
+        "contained": ("root", "", "unshare --pid --fork /usr/local/bin/postgres infinity"),
+        "meilisearch": ("front", "", f"/usr/bin/python3 /srv/front/idle.py {listener} 7700"),
+        "indexer": ("front", "SEARCH_URL=http://127.0.0.1:7700", "/srv/front/idle.py"),
+        "front": ("front", addresses, "/usr/bin/python3 /srv/front/front.py"),
+    }
+    host.write("/srv/front/front.py", FRONT)
+    host.write("/srv/front/idle.py", IDLE)
+    host.sh("""useradd -r front; useradd -r queue; chmod +x /srv/front/idle.py
+        install /usr/bin/python3 /usr/local/bin/docker-proxy
+        install /usr/bin/sleep /usr/local/bin/postgres""")
+
+    def start(name, user, variables, command):
+        unit = UNIT.format(name=user, variables=variables, program="")
+        unit = unit.replace("/usr/bin/python3 \n", f"{command}\n")
+        host.write(f"/etc/systemd/system/{name}.service", unit)
+        host.sh(f"systemctl daemon-reload; systemctl enable {name}; systemctl restart {name}")
+
+    def plan(flags=""):
+        wait(get, host, ":8080/")
+        command = setup(host, f"--app http://127.0.0.1:8080 --database {SQLITE} {flags}")
+        return host.sh(f"! {command.replace('--yes', '')} 2>&1 </dev/null")
+
+    for name, unit in units.items():
+        start(name, *unit)
+    for port in 5544, 7700:
+        wait(get, host, f":{port}/")
+    said = plan()
+    print(said)
+    for name, port in ("redis-server", 6390), ("postgres", 5544), ("meilisearch", 7700):
+        assert f"{name} at 127.0.0.1:{port} stays on this host" in said
+    assert "indexer: indexer.service" in said and "meilisearch: meilisearch.service" not in said
+    assert "6390 stays" not in plan("--set redis.url=none")
+
+    # A port without a server behind it may be a pooler's. Only a service uses the usual Redis.
+    host.sh("systemctl kill --signal=KILL contained; systemctl start redis-server")
+    start("front", "front", addresses.split()[1], units["front"][2])
+    start("indexer", "front", "", f"/srv/front/idle.py {listener} 7701")
+    drop_in(host, "indexer", "Environment=CACHE=redis://localhost/0")
+    host.sh("systemctl restart indexer")
+    wait(get, host, ":7701/")
+    said = plan()
+    assert "5544 stays" not in said and "127.0.0.1:6379, in /var/lib/redis" in said, said
+    host.sh("systemctl stop indexer redis-server")
+
+    socket = "/var/lib/queue/redis.sock"
+    start("queue", "queue", "", f"redis-server --port 0 --unixsocket {socket} --unixsocketperm 777")
+    wait(host.sh, f"test -S {socket}")
+    connect = f"import socket; kept = socket.socket(socket.AF_UNIX); kept.connect({socket!r})\n"
+    host.write("/srv/front/front.py", connect + FRONT)
+    host.sh("systemctl restart front")
+    assert "its data would be split among the hosts" in plan()
+    assert "would be split" not in plan(f"--set app.dismiss={socket}")

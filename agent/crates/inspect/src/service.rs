@@ -81,7 +81,8 @@ impl Service {
         known.map(|(service, ..)| *service)
     }
 
-    pub(crate) fn usually_at(address: &Address) -> Option<Self> {
+    #[doc(hidden)]
+    pub fn usually_at(address: &Address) -> Option<Self> {
         let known = KNOWN.iter().find(|(_, _, port, name)| match address {
             Address::Ip(address) => address.port() == *port,
             Address::Unix(path) => {

@@ -15,7 +15,7 @@ use super::server::LocalServer;
 use super::{Error, Origin, Request, Result, about, refuse};
 use crate::configure::edits::{self, Edit};
 use crate::inspect::process::Process;
-use crate::inspect::service::Server;
+use crate::inspect::service::{Server, Service};
 use crate::inspect::sockets::{self, Address};
 use crate::systemd::service::CONFIG;
 
@@ -42,6 +42,8 @@ pub(crate) struct Target {
     pub(crate) address: Address,
     /// The database that backups cover, if it was given.
     database: Option<String>,
+    /// The engine, if a URL has named it.
+    service: Option<Service>,
 }
 
 impl Target {
@@ -50,6 +52,7 @@ impl Target {
         let at = |address| Self {
             address,
             database: None,
+            service: None,
         };
         if given.starts_with('/') {
             return Ok(at(Address::Unix(given.into())));
@@ -61,10 +64,14 @@ impl Target {
         let url = DatabaseUrl::parse_location(given).ok();
         let endpoint = url.as_ref().and_then(DatabaseUrl::endpoint);
         match endpoint.filter(|endpoint| endpoint.user.is_empty()) {
-            Some(endpoint) => Ok(Self {
-                database: Some(endpoint.name.to_owned()),
-                address: Used::of(endpoint, &[], AS_GIVEN).address,
-            }),
+            Some(endpoint) => {
+                let used = Used::of(endpoint, &[], AS_GIVEN);
+                Ok(Self {
+                    database: Some(endpoint.name.to_owned()),
+                    address: used.address,
+                    service: Some(used.service),
+                })
+            }
             // The text may hold a password.
             None => Err(refuse(
                 "--add-database takes the server's address, or a URL without an account",
@@ -89,6 +96,15 @@ pub(crate) fn source(target: &Target, settings: &Settings) -> Result<(String, Ad
             "start the server, or correct the address. It must not run in a container, or behind a pooler",
         ));
     };
+    if let Some(named) = target.service.filter(|named| *named != used.service) {
+        return Err(refuse(
+            format!(
+                "the URL is one of {named}, but the server at {address} is {}",
+                used.service
+            ),
+            "correct the URL's scheme or its port",
+        ));
+    }
     let mut server = LocalServer::of(&used)?;
     let database = match &target.database {
         Some(given) => given.clone(),

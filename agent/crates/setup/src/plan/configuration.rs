@@ -281,13 +281,15 @@ impl Configuration {
 }
 
 fn loopback_address(url: &str) -> Option<SocketAddr> {
-    const USUAL_PORTS: [(&str, u16); 6] = [
+    const USUAL_PORTS: [(&str, u16); 8] = [
         ("amqp", 5672),
         ("bolt", 7687),
         ("mongodb", 27017),
         ("mysql", 3306),
         ("neo4j", 7687),
         ("postgres", 5432),
+        ("redis", 6379),
+        ("valkey", 6379),
     ];
     let (scheme, rest) = url.trim_start_matches("jdbc:").split_once("://")?;
     let host = rest.rsplit('@').next()?.split(['/', '?', ',']).next()?;

@@ -129,6 +129,7 @@ impl Group {
         plan.installation.programs.clone_from(&self.marks.programs);
         let all = Process::all();
         let sockets = sockets::streams();
+        self.decide_stores(plan, request, observed, &neighbors, &all)?;
         let mut siblings = Vec::new();
         for unit in &self.units {
             let is_own = self.marks.unit.as_ref() == Some(&unit.name);
@@ -200,6 +201,37 @@ impl Group {
             .into_iter()
             .map(|it| Observed::at_once(it, &plan.scans))
             .collect())
+    }
+
+    /// A store that runs as the app's user looks like one more service, and perhaps only another service calls it.
+    fn decide_stores(
+        &self,
+        plan: &mut Plan,
+        request: &Request,
+        observed: &Observed,
+        neighbors: &[Neighbor],
+        all: &[Process],
+    ) -> Result<()> {
+        let is_member = |unit: &&Unit| {
+            let neighbor = (neighbors.iter()).find(|it| it.unit.as_ref() == Some(&unit.service));
+            self.marks.unit.as_ref() != Some(&unit.name)
+                && !request.dismisses(&unit.name)
+                && !plan.server_units.contains(&unit.name)
+                && super::stores::with_unit(plan, &unit.name).is_none()
+                && matches!(self.weigh(unit, neighbor), Some(Evidence::Certain(_)))
+                && self.obstacle(unit).is_none()
+        };
+        let members = self.units.iter().filter(is_member);
+        let members = members.filter_map(|unit| Some((unit, App::of_unit(&unit.name, all)?)));
+        let members = Vec::from_iter(members);
+        if !(members.iter()).any(|(unit, app)| neighbors::may_be_store(&unit.name, app)) {
+            return Ok(());
+        }
+        for (_, app) in members {
+            let member = Observed::at_once(app, &plan.scans);
+            super::stores::decide(plan, request, &[observed, &member], &|_| true)?;
+        }
+        Ok(())
     }
 
     /// `join`: takes over this host's copies of the cluster's units and crontab lines, and names the app's others.

@@ -227,6 +227,9 @@ fn first_node(request: &Request) -> Result<Plan> {
         plan.attempt(|plan| stores::decide(plan, request, &[observed], &is_apps));
         let siblings = plan.attempt(|plan| group.decide(plan, request, observed));
         let siblings = siblings.unwrap_or_default();
+        if !has_redis {
+            plan.attempt(|plan| redis::decide_for_services(plan, request, &siblings));
+        }
         let programs = Vec::from_iter([observed].into_iter().chain(&siblings));
         databases::decide(&mut plan, request, &programs);
         // After a refusal, it is unknown which servers and services the agent would run.

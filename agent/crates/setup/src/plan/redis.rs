@@ -18,7 +18,7 @@ use toml_edit::Array;
 
 use super::decisions::Plan;
 use super::observe::Observed;
-use super::{Error, Request, Result, launch, listen, refuse, units};
+use super::{Error, Request, Result, launch, listen, refuse, stores, units};
 use crate::block_on;
 use crate::node::flag;
 
@@ -81,6 +81,11 @@ pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
     };
     let is_served = |at: &Address| observed.servers.iter().any(|it| it.is_at(at));
     used.extend(named.iter().map(address).filter(is_served));
+    // PHP's sessions have a URL of another scheme.
+    let has_redis = |at: &Address| {
+        (observed.servers.iter()).any(|it| it.service == Service::Redis && it.is_at(at))
+    };
+    used.extend((observed.configuration.loopback_addresses().map(Address::Ip)).filter(has_redis));
     let is_used = |it: &&Server| it.service == Service::Redis && used.iter().any(|at| it.is_at(at));
     let servers = Vec::from_iter(observed.servers.iter().filter(is_used));
     let server = match (given, &servers[..]) {
@@ -112,7 +117,7 @@ pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
             return Err(refuse(what, next));
         }
         Err(cause) => {
-            plan.note(format!("the app's Redis is not taken over, because {cause}. Without [redis], a failover loses its data. To replicate it, stop its service afterwards, and set [redis] url and data_dir on every node"));
+            plan.note(format!("the app's Redis is not taken over, because {cause}. So its data is not replicated. To replicate it, correct that before the set-up"));
             return Ok(true);
         }
     };
@@ -131,6 +136,25 @@ pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
         }
     }
     local.take_over(plan, why).map(|()| false)
+}
+
+/// `init`: if the app itself uses no Redis server, takes over the one of its other services.
+pub(super) fn decide_for_services(
+    plan: &mut Plan,
+    request: &Request,
+    services: &[Observed],
+) -> Result<()> {
+    for service in services {
+        let is_moving =
+            |it: &Server| it.service == Service::Redis && stores::moves_with_app(plan, it);
+        if plan.get("redis", "url").is_some()
+            || service.servers.iter().any(is_moving)
+            || decide(plan, request, service)?
+        {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// `join` and `init --recover`: fits the cluster's `[redis]` to this host's server.
@@ -305,6 +329,11 @@ fn log_in(
 fn call(access: &redis::Config, words: &[&str]) -> Result<String, String> {
     let reply = block_on(access.call(words));
     (reply.map_err(|it| it.to_string())?).map_err(|it| it.message)
+}
+
+/// The address in a URL of Redis.
+pub(super) fn address_in(url: &str) -> Option<Address> {
+    parse(url).as_ref().map(address)
 }
 
 /// `None` unless `[redis] url` accepts it.

@@ -14,9 +14,10 @@ use toml_edit::{Array, Item, Table};
 
 use super::decisions::Plan;
 use super::observe::Observed;
-use super::{Error, Request, Result, refuse, units};
+use super::{Error, NO_DATABASE, Request, Result, redis, refuse, units};
 use crate::error::SetupError;
 use crate::inspect::app::{App, Usage};
+use crate::inspect::containers;
 use crate::inspect::names::{self, file_name};
 use crate::inspect::neighbors::{self, Neighbor};
 use crate::inspect::process::Process;
@@ -94,30 +95,101 @@ pub(super) fn decide(
     Ok(())
 }
 
-/// `init`: plans the database servers that one of `programs` uses, and that no other setting covers.
+/// `init`: plans the database servers and Redis servers that one of `programs` uses, and that no other setting covers.
 pub(super) fn decide_servers(
     plan: &mut Plan,
     request: &Request,
     programs: &[&Observed],
 ) -> Result<()> {
+    let has_no_database = request.value("database.url") == Some(NO_DATABASE);
     for program in programs {
         for address in addresses_of(program) {
-            let why = match server_at(program, &address) {
-                Some(server) if server.service == Service::Mongo => {
-                    Some((server, "the agent cannot replicate MongoDB"))
-                }
-                Some(server) if server.service.is_sql() && !has_setting(plan, request, server) => {
-                    let why = "the agent replicates a further server only beside a first one with topology primary";
-                    Some((server, why))
-                }
-                _ => None,
+            let Some(server) = server_at(program, &address) else {
+                decide_container(plan, request, program, &address)?;
+                continue;
             };
-            if let Some((server, why)) = why {
-                keep_server(plan, request, server, &address, why)?;
-            }
+            let is_socket = !matches!(address, Address::Ip(_));
+            let why = match server.service {
+                _ if has_setting(plan, request, server) => continue,
+                Service::Redis if is_redis_left_alone(request) || moves_with_app(plan, server) => {
+                    continue;
+                }
+                Service::Redis => "the agent does not run this Redis server",
+                // The operator has said that no database is to be replicated.
+                service if service.is_sql() && is_socket && has_no_database => {
+                    plan.note(format!("the app reaches {service} at {address}, which the agent neither replicates nor forwards, so the app lacks that data on every other host"));
+                    continue;
+                }
+                Service::Mongo => "the agent cannot replicate MongoDB",
+                _ => {
+                    "the agent replicates a further server only beside a first one with topology primary"
+                }
+            };
+            keep_server(plan, request, server, &address, why)?;
         }
     }
     check_dependents(plan)
+}
+
+/// Plans a database server or a Redis server whose container publishes this address.
+fn decide_container(
+    plan: &mut Plan,
+    request: &Request,
+    program: &Observed,
+    address: &Address,
+) -> Result<()> {
+    let urls = program.configuration.urls();
+    let mut endpoints = urls.iter().filter_map(DatabaseUrl::endpoint);
+    let is_there = |port| matches!(address, Address::Ip(own) if own.port() == port);
+    let mut redis_urls = program.configuration.redis_urls();
+    let service = match endpoints.find(|endpoint| is_there(endpoint.port)) {
+        Some(endpoint) if endpoint.is_postgres => Some(Service::Postgres),
+        Some(_) => Some(Service::Mysql),
+        None if redis_urls.any(|url| redis::address_in(url).as_ref() == Some(address)) => {
+            Some(Service::Redis)
+        }
+        None => Service::usually_at(address),
+    };
+    let title = match service {
+        _ if is_named(plan, request, address) || is_kept(plan, address) => return Ok(()),
+        Some(Service::Postgres) => "postgres",
+        Some(Service::Mysql) => "mysql",
+        Some(Service::Redis) if !is_redis_left_alone(request) => "redis",
+        _ => return Ok(()),
+    };
+    // A pooler or a tunnel at such an address has no data, in a container or not.
+    let found = neighbors::find(std::slice::from_ref(address), &[], &[&program.app]);
+    if found.first().is_none_or(Neighbor::can_be_inspected)
+        || (containers::servers().iter()).all(|(contained, _)| Some(*contained) != service)
+    {
+        return Ok(());
+    }
+    let store = Store {
+        title: title.to_owned(),
+        address: address.clone(),
+        unit: None,
+        has_own_package: false,
+        files: BTreeSet::new(),
+        why: "the agent cannot take over a server in a container".to_owned(),
+    };
+    keep(plan, request, &[], store)
+}
+
+/// Whether the server is a part of the app, of one of its services, or of a supervisor such as supervisord.
+pub(super) fn moves_with_app(plan: &Plan, server: &Server) -> bool {
+    let Some(unit) = units::unit_of(&server.process) else {
+        return false;
+    };
+    let is_foreign = |it: &Process| {
+        it.name != server.process.name && !["sh", "bash", "dash"].contains(&&*it.name)
+    };
+    plan.service_units.contains(&unit)
+        || App::of_unit(&unit, &Process::all()).is_some_and(|app| app.family.iter().any(is_foreign))
+}
+
+/// The operator has said that the app can lose the data in Redis.
+fn is_redis_left_alone(request: &Request) -> bool {
+    request.value("redis.url") == Some(redis::NO_REDIS)
 }
 
 /// Plans a database server as a store. `why` says why it is not replicated.
@@ -133,7 +205,7 @@ pub(super) fn keep_server(
     let store = Store {
         title: server.process.name.clone(),
         address: address.clone(),
-        has_own_package: !server.service.is_sql(),
+        has_own_package: server.service == Service::Mongo,
         files: app.as_ref().map(open_files).unwrap_or_default(),
         why: why.to_owned(),
         unit,
@@ -234,16 +306,26 @@ impl Store {
 
 fn keep(plan: &mut Plan, request: &Request, programs: &[&Observed], store: Store) -> Result<()> {
     let Store { title, unit, .. } = &store;
+    // The name `localhost` may lead to either family.
+    let on_loopback = |port| [format!("127.0.0.1:{port}"), format!("[::1]:{port}")];
     let is_dismissed = request.dismisses(store.address.to_string())
+        || matches!(store.address, Address::Ip(own) if on_loopback(own.port()).iter().any(|it| request.dismisses(it)))
         || unit.as_ref().is_some_and(|unit| request.dismisses(unit));
     let used = match &store.address {
         _ if is_dismissed || is_kept(plan, &store.address) => return Ok(()),
         Address::Ip(used) if used.ip().is_loopback() => *used,
         // All hosts reach the same store at this host's own address.
         Address::Ip(_) => return Ok(()),
+        // The store would take every forwarded client of its socket for root.
         socket => {
-            plan.note(format!("the app reaches {title} at {socket}, which the agent can neither replicate nor forward, so the app lacks that data on every other host. Let the app use a port on 127.0.0.1, and the plan offers to forward that"));
-            return Ok(());
+            return Err(refuse(
+                format!(
+                    "the app reaches {title} at {socket}, which the agent can neither replicate nor forward, so its data would be split among the hosts"
+                ),
+                format!(
+                    "let the app use a port on 127.0.0.1, and the plan keeps the store on this host. If each host may have a copy of its own, give --set app.dismiss={socket}"
+                ),
+            ));
         }
     };
     let node = ensure_own_id(plan, request)?;
@@ -252,7 +334,6 @@ fn keep(plan: &mut Plan, request: &Request, programs: &[&Observed], store: Store
     let name = name.ok_or_else(|| refuse("the app has too many stores", "dismiss some"))?;
     let table = table_of(&name);
     let mut addresses = BTreeSet::from_iter(list(plan.table(&table), "addresses"));
-    // The name `localhost` may lead to either family.
     let listening = listeners(used.port()).into_iter();
     let loopback = listening.filter(|own| own.ip().is_loopback());
     addresses.extend(loopback.chain([used]).map(|own| own.to_string()));
@@ -339,25 +420,33 @@ fn server_at<'a>(program: &'a Observed, address: &Address) -> Option<&'a Server>
     program.servers.iter().find(|server| server.is_at(address))
 }
 
-/// Whether it is the server of `[database]`, or one of `[databases.NAME]`.
+/// Whether it is the server of `[database]`, of `[redis]`, or of one of `[databases.NAME]`.
 fn has_setting(plan: &Plan, request: &Request, server: &Server) -> bool {
+    let mut data_dirs = super::databases::data_dirs(plan);
+    let others = ["database", "redis"].map(|table| plan.get(table, "data_dir"));
+    data_dirs.extend(others.into_iter().flatten().map(str::to_owned));
+    (server.addresses.iter()).any(|address| is_named(plan, request, address))
+        || (server.process.directory())
+            .is_some_and(|own| data_dirs.iter().any(|known| own == Path::new(known)))
+}
+
+/// Whether the URL of one of those tables has this address.
+fn is_named(plan: &Plan, request: &Request, address: &Address) -> bool {
     let given = [request.value("database.url"), plan.get("database", "url")];
     let urls = given.into_iter().flatten();
     let urls = Vec::from_iter(urls.filter_map(|url| DatabaseUrl::parse_location(url).ok()));
-    let first = Vec::from_iter(urls.iter().filter_map(DatabaseUrl::endpoint));
-    let further = super::databases::ports(plan);
-    let is_named = |address: &Address| match address {
+    let mut first = urls.iter().filter_map(DatabaseUrl::endpoint);
+    let given = [request.value("redis.url"), plan.get("redis", "url")];
+    let mut redis = given.into_iter().flatten().filter_map(redis::address_in);
+    match address {
         Address::Ip(own) => {
-            further.contains(&own.port()) || first.iter().any(|url| url.port == own.port())
+            super::databases::ports(plan).contains(&own.port())
+                || first.any(|url| url.port == own.port())
+                || redis.any(|named| matches!(named, Address::Ip(it) if it.port() == own.port()))
         }
-        Address::Unix(path) => first.iter().any(|url| path.starts_with(url.host)),
+        Address::Unix(path) => first.any(|url| path.starts_with(url.host)),
         _ => false,
-    };
-    let mut data_dirs = super::databases::data_dirs(plan);
-    data_dirs.extend(plan.get("database", "data_dir").map(str::to_owned));
-    server.addresses.iter().any(is_named)
-        || (server.process.directory())
-            .is_some_and(|own| data_dirs.iter().any(|known| own == Path::new(known)))
+    }
 }
 
 fn open_files(app: &App) -> BTreeSet<PathBuf> {

@@ -128,11 +128,16 @@ impl Kept {
                 .is_none()
                 .then(|| flag("--database", "none")),
         );
-        flags.extend(
-            item("redis", "url")
-                .is_none()
-                .then(|| flag(SET, "redis.url=none")),
-        );
+        // A Redis server that was a store must be found anew. A store has the name of its program.
+        let stores = self.0.get("stores").and_then(|it| it.as_table_like());
+        let mut names = stores.into_iter().flat_map(|it| it.iter());
+        let had_redis = item("redis", "url").is_some()
+            || names.any(|(name, _)| {
+                ["redis", "valkey", "keydb"]
+                    .iter()
+                    .any(|it| name.starts_with(it))
+            });
+        flags.extend((!had_redis).then(|| flag(SET, "redis.url=none")));
         flags
     }
 }
