@@ -56,3 +56,5 @@ pub use report::{Health, Position, Report, Reports};
 pub use standbys::{Confirmation, STANDBYS_MAX};
 pub use store::Store;
 pub use threads::Threads;
+#[doc(hidden)]
+pub use threads::accept_for;

@@ -3,8 +3,10 @@
 //! A connection stays on one, so a packet wakes only the thread that forwards it, and packets that
 //! arrive together share that wake-up. A work-stealing runtime would wake another thread for them.
 
+use std::future::poll_fn;
 use std::io;
 use std::num::NonZeroUsize;
+use std::pin::pin;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -37,6 +39,14 @@ impl Threads {
         }
     }
 
+    /// One thread for every two cores, because a request costs a server more than it costs the server's relay.
+    #[doc(hidden)]
+    pub fn for_relay(name: &'static str) -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        let count = NonZeroUsize::new(cores.div_ceil(2));
+        Self::new(name, count.unwrap_or(NonZeroUsize::MIN))
+    }
+
     /// The runtime for the next connection. It is the caller's if no thread can be started.
     pub fn next_runtime(&self) -> Handle {
         let slot = &self.threads[self.turn.fetch_add(1, Relaxed) % self.threads.len()];
@@ -47,6 +57,17 @@ impl Threads {
         });
         (thread.as_ref()).map_or_else(Handle::current, |thread| thread.runtime.clone())
     }
+}
+
+/// Awaits `accepting`, and registers the socket that it creates with `runtime`.
+#[doc(hidden)]
+pub async fn accept_for<F: Future>(runtime: &Handle, accepting: F) -> F::Output {
+    let mut accepting = pin!(accepting);
+    poll_fn(|context| {
+        let _entered = runtime.enter();
+        accepting.as_mut().poll(context)
+    })
+    .await
 }
 
 impl Thread {

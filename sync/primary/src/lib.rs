@@ -260,7 +260,7 @@ impl Primary {
             traffic: AtomicU64::new(0),
             activity: Activity::default(),
             writes: AtomicU64::new(0),
-            threads: Threads::new("database-relay", transport::thread_count()),
+            threads: Threads::for_relay("database-relay"),
             confirmations: cancellation::Confirmations::default(),
             remote_clients: Semaphore::new(transport::REMOTE_CLIENTS_MAX),
             queued_writes: Semaphore::new(transport::CLIENTS_MAX),

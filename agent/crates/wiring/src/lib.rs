@@ -65,6 +65,8 @@ pub mod ownership;
 pub mod packet_loss;
 pub mod pause;
 pub mod peers;
+#[doc(hidden)]
+pub mod port_relay;
 pub mod primary;
 pub mod probes;
 pub mod readiness;

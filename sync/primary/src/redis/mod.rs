@@ -65,7 +65,7 @@ use self::relay::Unconfirmed;
 use self::scripts::Scripts;
 use self::view::{Access, Goal, Observation, View};
 use crate::relay::clients;
-use crate::relay::transport::{REMOTE_CLIENTS_MAX, thread_count};
+use crate::relay::transport::REMOTE_CLIENTS_MAX;
 use crate::state::view::Shutdown;
 use crate::{Launcher, Result, TICK, has_left};
 
@@ -166,7 +166,7 @@ impl Redis {
             observation_wanted,
             unconfirmed: Unconfirmed::new(),
             scripts: Scripts::default(),
-            threads: Threads::new("redis-relay", thread_count()),
+            threads: Threads::for_relay("redis-relay"),
             remote_clients: Semaphore::new(REMOTE_CLIENTS_MAX),
             admission: outside::Admission::default(),
         }))

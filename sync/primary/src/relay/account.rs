@@ -19,6 +19,9 @@ use crate::Result;
 
 /// The name of a local client's account, if it has one.
 pub(super) async fn name_of(user: u32) -> Result<Option<String>> {
+    if let Some(name) = account::local_name_of(user) {
+        return Ok(Some(name));
+    }
     let found = spawn_blocking(move || account::name_of(user)).await;
     found.map_err(io::Error::from).flatten().map_err(|error| {
         let message = format!("cannot look up the client's account: {error}");
@@ -28,12 +31,19 @@ pub(super) async fn name_of(user: u32) -> Result<Option<String>> {
 
 /// Connects to the socket of a server whose files belong to `owner`.
 pub(super) async fn connect(name: Option<String>, path: PathBuf, owner: u32) -> Result<UnixStream> {
-    let connecting = spawn_blocking(move || {
-        let stream = account::connect_as(name.as_deref(), &open_socket(&path, owner)?)?;
+    let connecting = async {
+        let socket = open_socket(&path, owner)?;
+        // PHP logs in for each request, so the usual login stays on the relay's thread.
+        if let Some(name) = &name
+            && let Some(stream) = account::try_connect_as(name, &socket)?
+        {
+            return Ok(stream);
+        }
+        let stream =
+            spawn_blocking(move || account::connect_as(name.as_deref(), &socket)).await??;
         stream.set_nonblocking(true).map(|()| stream)
-    });
-    let connected = connecting.await.map_err(io::Error::from).flatten();
-    connected.and_then(UnixStream::from_std).map_err(|error| {
+    };
+    connecting.await.and_then(UnixStream::from_std).map_err(|error| {
         let code = match error.kind() {
             io::ErrorKind::PermissionDenied => Code::Privilege,
             _ => Code::NoWriter,

@@ -8,16 +8,16 @@ use std::net::IpAddr;
 
 use basic_sql::Barrier;
 use basic_sql::{Error, Stream};
-use basic_writer::Version;
+use basic_writer::{Version, accept_for};
 use futures_util::StreamExt as _;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::{debug, warn};
+use tracing::{debug, error, warn};
 
 use super::barrier::Ordered;
 use super::transport::{
-    BIND_INTERVAL, CLIENTS_MAX, Client, Listeners, ROUTE_TIMEOUT, accept_for, join,
+    BIND_INTERVAL, CLIENTS_MAX, Client, Listeners, ROUTE_TIMEOUT, join, on_own_task,
 };
 use crate::{Result, TICK};
 
@@ -114,6 +114,18 @@ pub(crate) enum Server<L> {
 
 /// Listens as soon as the address is free, and serves the clients. Never returns.
 pub(crate) async fn run<R: Relay>(relay: &R) {
+    // PHP connects for each request. On a thread of the relay, a new client wakes nothing else.
+    let (runtime, relay) = (relay.runtime(), relay.clone());
+    let listening = async move {
+        listen(&relay).await;
+        Ok(())
+    };
+    if let Err(error) = on_own_task("relay listeners", runtime, listening).await {
+        error!(%error, "the {} relay has failed", R::NAME);
+    }
+}
+
+async fn listen<R: Relay>(relay: &R) {
     let listeners = loop {
         let outcome = relay.listen().await;
         let previous = relay.set_listening(outcome.as_ref().map(drop).map_err(Clone::clone));

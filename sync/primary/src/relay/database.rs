@@ -206,9 +206,10 @@ impl Primary {
             std::future::pending().await
         };
         let responding = async {
-            let mut buffer = vec![0; BUFFER_BYTES];
+            let mut buffer = Vec::with_capacity(BUFFER_BYTES);
             loop {
-                let length = responses.read(&mut buffer).await?;
+                buffer.clear();
+                let length = responses.read_buf(&mut buffer).await?;
                 self.0.traffic.fetch_add(1, Relaxed);
                 (self.check_response(&guard).await).map_err(io::Error::other)?;
                 let may_respond = gate
@@ -217,7 +218,7 @@ impl Primary {
                 if !may_respond.is_ok_and(|access| access.serving == serving) || length == 0 {
                     return to_client.shutdown().await;
                 }
-                to_client.write_all(&buffer[..length]).await?;
+                to_client.write_all(&buffer).await?;
                 to_client.flush().await?;
             }
         };
@@ -322,9 +323,10 @@ impl Primary {
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
     ) -> io::Result<()> {
-        let mut buffer = vec![0; BUFFER_BYTES];
+        let mut buffer = Vec::with_capacity(BUFFER_BYTES);
         loop {
-            let length = from.read(&mut buffer).await?;
+            buffer.clear();
+            let length = from.read_buf(&mut buffer).await?;
             self.0.activity.note();
             if length == 0 {
                 return Ok(());
@@ -334,7 +336,7 @@ impl Primary {
                     .await
                     .map(drop);
             }
-            to.write_all(&buffer[..length]).await?;
+            to.write_all(&buffer).await?;
         }
     }
 }

@@ -1,30 +1,22 @@
 //! Connections between agents. Each begins with a request and its response, as frames.
 //! What follows depends on the request.
 
-use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::Arc;
-use std::task::Poll;
 
-use basic_os::meter;
 use basic_sql::{Code, Error, Stream};
-use basic_writer::Version;
 use basic_writer::frame::{read, write};
+use basic_writer::{Version, accept_for};
 use futures_util::StreamExt as _;
-use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::runtime::Handle;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::io::InspectReader;
 use tracing::debug;
 
 use super::replication;
-use super::transport::{self, accept_for};
+use super::transport::{self, on_own_task};
 use crate::data::history::Log;
 use crate::state::status::SILENCE_MAX;
 use crate::{Primary, Result, TICK};
@@ -125,7 +117,7 @@ impl Primary {
             let node = node.to_owned();
             let purpose = purpose.clone();
             let engine = engine.clone();
-            on_own_task(runtime.clone(), async move {
+            on_own_task("database tunnels", runtime.clone(), async move {
                 local.set_nodelay(true)?;
                 let remote = this
                     .open_in(term, &node, purpose)
@@ -166,29 +158,6 @@ impl Primary {
         let stream = stream.map_err(io::Error::other)?;
         self.0.mesh.receive_statuses(&peer, stream, |_| {}).await
     }
-}
-
-/// Runs a tunnel where its packets do not wake the reconciler. Unlike an aborted task, the tunnel has
-/// closed its connections by the time that dropping this future returns, which fencing relies on.
-async fn on_own_task(
-    runtime: Handle,
-    tunnel: impl Future<Output = io::Result<()>> + Send + 'static,
-) -> io::Result<()> {
-    struct Slot(Arc<Mutex<Option<BoxFuture<'static, io::Result<()>>>>>);
-    impl Drop for Slot {
-        fn drop(&mut self) {
-            self.0.lock().take();
-        }
-    }
-    let slot = Slot(Arc::new(Mutex::new(Some(Box::pin(tunnel)))));
-    let shared = slot.0.clone();
-    let mut task = JoinSet::new();
-    let running = poll_fn(move |context| match &mut *shared.lock() {
-        Some(tunnel) => tunnel.as_mut().poll(context),
-        None => Poll::Ready(Ok(())),
-    });
-    task.spawn_on(meter::named("database tunnels", running), &runtime);
-    task.join_next().await.unwrap_or(Ok(Ok(())))?
 }
 
 pub(crate) async fn connect_local(port: u16) -> io::Result<TcpStream> {

@@ -3,18 +3,22 @@
 use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::num::NonZeroUsize;
-use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
+use basic_os::meter;
 use basic_sql::{Code, Error, Stream};
 use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, SelectAll};
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 
 use crate::Result;
 pub(crate) use crate::engine::connection_limit::REMOTE_CLIENTS_MAX;
@@ -112,20 +116,28 @@ pub(crate) async fn join(client: Box<dyn Stream>, server: Box<dyn Stream>) -> io
     }
 }
 
-/// One relay thread for every two cores, because a query costs the server more than it costs the relay.
-pub(crate) fn thread_count() -> NonZeroUsize {
-    let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    NonZeroUsize::new(cores.div_ceil(2)).unwrap_or(NonZeroUsize::MIN)
-}
-
-/// Awaits `accepting`, and registers the socket that it creates with `runtime`.
-pub(crate) async fn accept_for<F: Future>(runtime: &Handle, accepting: F) -> F::Output {
-    let mut accepting = pin!(accepting);
-    poll_fn(|context| {
-        let _entered = runtime.enter();
-        accepting.as_mut().poll(context)
-    })
-    .await
+/// Runs `work` where its packets wake no other task. Unlike an aborted task, it has closed its sockets by the time that
+/// dropping this future returns, which fencing relies on.
+pub(super) async fn on_own_task(
+    name: &'static str,
+    runtime: Handle,
+    work: impl Future<Output = io::Result<()>> + Send + 'static,
+) -> io::Result<()> {
+    struct Slot(Arc<Mutex<Option<BoxFuture<'static, io::Result<()>>>>>);
+    impl Drop for Slot {
+        fn drop(&mut self) {
+            self.0.lock().take();
+        }
+    }
+    let slot = Slot(Arc::new(Mutex::new(Some(Box::pin(work)))));
+    let shared = slot.0.clone();
+    let mut task = JoinSet::new();
+    let running = poll_fn(move |context| match &mut *shared.lock() {
+        Some(work) => work.as_mut().poll(context),
+        None => Poll::Ready(Ok(())),
+    });
+    task.spawn_on(meter::named(name, running), &runtime);
+    task.join_next().await.unwrap_or(Ok(Ok(())))?
 }
 
 /// Copies until the end, and passes the end on.
@@ -133,13 +145,13 @@ pub(crate) async fn forward(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
 ) -> io::Result<()> {
-    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     loop {
-        let length = from.read(&mut buffer).await?;
-        if length == 0 {
+        buffer.clear();
+        if from.read_buf(&mut buffer).await? == 0 {
             return to.shutdown().await;
         }
-        to.write_all(&buffer[..length]).await?;
+        to.write_all(&buffer).await?;
         to.flush().await?;
     }
 }

@@ -20,6 +20,7 @@ mod transparent;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -43,12 +44,13 @@ use basic_balancer::{Claim, ResourceBudget};
 use basic_membership::Cluster;
 use basic_membership::Member;
 use basic_os::listeners;
+use basic_writer::{Threads, accept_for};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt as _;
 use tokio::io::duplex;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -100,6 +102,7 @@ pub struct Forwarder {
     parts: Parts,
     ports: Vec<(ForwardedPort, Arc<Service>)>,
     permits: Arc<Semaphore>,
+    threads: Threads,
     public: PublicConfig,
     began: Instant,
     clients: Arc<clients::Clients>,
@@ -167,6 +170,7 @@ impl Forwarder {
             maintenance: SetOnce::new(),
             containers: tokio::sync::Mutex::default(),
             permits: Arc::new(Semaphore::new(CONNECTIONS_MAX as usize)),
+            threads: Threads::for_relay("port-relay"),
             closed: Mutex::default(),
             stores: settings.stores.clone(),
             silent_stores: Mutex::default(),
@@ -298,19 +302,20 @@ impl Forwarder {
 
     async fn relay_here(
         &self,
-        client: impl AsyncRead + AsyncWrite,
+        client: &mut dyn Stream,
         local: Local,
         port: u16,
-        closing: impl Future<Output = ()>,
+        closing: impl Future<Output = ()> + Send,
     ) -> io::Result<()> {
-        let Local { server, open } = local;
+        let Local { mut server, open } = local;
         let closing = async {
             tokio::select! {
                 () = closing => {}
                 () = open.closing() => self.await_retirement(port).await,
             }
         };
-        relay::run(client, server, closing, self.parts.holds.as_deref()).await
+        let holds = self.parts.holds.as_deref();
+        relay::run(client, &mut server, pin!(closing), holds).await
     }
 
     /// It fails unless the service is up.
@@ -383,12 +388,13 @@ impl Forwarder {
     ) {
         let listener = self.bind(address, new_socket).await;
         loop {
-            let (client, descriptors) = self.accept(&listener).await;
+            let runtime = self.threads.next_runtime();
+            let (client, descriptors) = self.accept(&listener, &runtime).await;
             let Ok(permit) = self.permits.clone().acquire_owned().await else {
                 return;
             };
             let (this, stopping) = (self.clone(), stopping.clone());
-            tokio::spawn(async move {
+            runtime.spawn(async move {
                 if let Err(error) = this.forward(client, stopping).await {
                     debug!(%error, "a forwarded connection has failed");
                 }
@@ -397,13 +403,17 @@ impl Forwarder {
         }
     }
 
-    /// Returns a client, with the descriptors for both of its connections.
-    async fn accept(&self, listener: &TcpListener) -> (TcpStream, impl Send + use<>) {
+    /// Returns a client whose socket belongs to `runtime`, with the descriptors for both of its connections.
+    async fn accept(
+        &self,
+        listener: &TcpListener,
+        runtime: &Handle,
+    ) -> (TcpStream, impl Send + use<>) {
         loop {
             // The stores must not run out of descriptors, so further clients wait in the kernel's queue.
             let claim = || Claim::descriptor(self.parts.resources.clone());
             if let Some(descriptors) = claim().zip(claim()) {
-                match listener.accept().await {
+                match accept_for(runtime, listener.accept()).await {
                     Ok((client, _)) => return (client, descriptors),
                     Err(error) => debug!(%error, ?listener, "connection not accepted"),
                 }
@@ -465,14 +475,17 @@ impl Forwarder {
         // An idle connection must not carry the memory of this search.
         let outcome = match Box::pin(self.await_route(from, to)).await {
             Route::Here(local) => self.relay_here(&mut stream, local, port, closing).await,
-            Route::Peer(server) => relay::run(&mut stream, server, closing, None).await,
+            Route::Peer(mut server) => {
+                relay::run(&mut stream, &mut server, pin!(closing), None).await
+            }
             // It ends after a response, so that the client's next request can reach a new writer.
-            Route::WithoutApp(server) => {
+            Route::WithoutApp(mut server) => {
+                let holds = self.parts.holds.as_deref();
                 relay::run(
                     &mut stream,
-                    server,
-                    std::future::ready(()),
-                    self.parts.holds.as_deref(),
+                    &mut server,
+                    pin!(std::future::ready(())),
+                    holds,
                 )
                 .await
             }
@@ -530,7 +543,10 @@ impl Forwarder {
     }
 
     fn writer(&self) -> Option<String> {
-        self.parts.writer.status().status.report.writer
+        match self.parts.writer.changes() {
+            Some(writer) => writer.borrow().clone(),
+            None => self.parts.writer.status().status.report.writer,
+        }
     }
 
     /// The writer comes first. A web server answers the challenges for its certificates there.

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -148,9 +149,10 @@ impl Forwarder {
     async fn serve_store(self: &Arc<Self>, address: SocketAddr) {
         let listener = self.bind(address, socket).await;
         loop {
-            let (mut client, descriptors) = self.accept(&listener).await;
+            let runtime = self.threads.next_runtime();
+            let (mut client, descriptors) = self.accept(&listener, &runtime).await;
             let this = self.clone();
-            tokio::spawn(async move {
+            runtime.spawn(async move {
                 if let Err(error) = this.forward_to_store(&mut client, address).await {
                     debug!(%error, %address, "a connection to a store has failed");
                     // A reset keeps the client from taking a part of a response for the whole.
@@ -170,8 +172,8 @@ impl Forwarder {
         let found = self.store_at(address.port());
         let (_, store, _) = found.ok_or_else(|| refusal("no setting names that port"))?;
         let relaying = async {
-            let server = Box::pin(self.connect_to_store(store, address)).await?;
-            relay::run(client, server, std::future::pending(), None).await
+            let mut server = Box::pin(self.connect_to_store(store, address)).await?;
+            relay::run(client, &mut server, pin!(std::future::pending()), None).await
         };
         // A host that has lost its power closes no connection, so its clients would wait for TCP's timeout.
         let mut members = self.parts.cluster.watch();

@@ -23,6 +23,7 @@ use std::time::Duration;
 use basic_balancer::{Claim, Connecting, ResourceBudget, Stream, Target};
 use basic_writer::Threads;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::uri::Scheme;
@@ -156,20 +157,23 @@ impl Relay {
             }
             tokio::select! {
                 accepted = incoming.recv() => {
-                    let Some(Incoming { mut stream, .. }) = accepted else { return };
-                    let runtime = threads.next_runtime();
-                    let relay = Arc::clone(&relay);
-                    let serving = async move {
-                        // If this fails, the accepting runtime goes on delivering the socket's events.
-                        let _ = stream.move_to_current_runtime();
-                        relay.serve_peer(stream).await;
-                    };
-                    peers.spawn_on(serving, &runtime);
+                    let Some(accepted) = accepted else { return };
+                    peers.spawn_on(Arc::clone(&relay).peer_task(accepted), &threads.next_runtime());
                 }
                 Some(_) = peers.join_next() => {}
                 Ok(()) = stopping.changed() => {}
             }
         }
+    }
+
+    /// The box has the future compiled in this crate, which is built for speed, and not in the one that polls it.
+    #[inline(never)]
+    fn peer_task(self: Arc<Self>, Incoming { mut stream, .. }: Incoming) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            // If this fails, the accepting runtime goes on delivering the socket's events.
+            let _ = stream.move_to_current_runtime();
+            self.serve_peer(stream).await;
+        })
     }
 
     /// Serves one peer until its connection closes or, during shutdown, until its streams have
