@@ -20,7 +20,10 @@ from harness.steps.backups import destroy, start_without_tables
 from harness.steps.directories import replicate
 from harness.support import REPOSITORY, request, run, wait
 
-MANUAL = [REPOSITORY / f"agent/docs/{page}.md" for page in ("backup", "reference/backup-reference")]
+MANUAL = [
+    REPOSITORY / f"agent/docs/{page}.md"
+    for page in ("backup-directory", "reference/backup-reference")
+]
 UNREPLICATED = (
     "CREATE TABLE roles (name VARCHAR(40))",
     "INSERT INTO roles VALUES ('CREATE TRIGGER _basic_agent')",

@@ -2,7 +2,7 @@
 
 from apps import django_shop
 from apps.applications import PASSWORD, Client
-from harness.steps.manual import CONFIRMATIONS, CTRL_C, OPERATOR, give, type_in
+from harness.steps.manual import CONFIRMATIONS, CTRL_C, OPERATOR, give, type_in, without_comment
 from harness.steps.systemd import PROXY, is_active, wait_writer
 from harness.support import parallel, wait
 from manual.team import AUTHORITY_ROOT, DOMAIN, download, last_token
@@ -10,7 +10,9 @@ from manual.team import AUTHORITY_ROOT, DOMAIN, download, last_token
 
 def set_up(team):
     readme = team.pages["README"]
-    page = team.pages["getting-started"]
+    start = team.pages["getting-started"]
+    page = team.pages["init-and-join"]
+    assert setup_commands(readme) == setup_commands(start) != []
     team.hosts = first, second, third = team.new_hosts(3)
     download(first, 1, "target/dist")
     type_in(first, readme.example("apt install"))
@@ -25,19 +27,22 @@ def set_up(team):
     type_in(first, before.example("ping", {"-c 5": "-c 1"}))
 
     init = page.example("basic-agent init", {"10.0.0.1": first.address})
-    assert readme.example("basic-agent init", {"10.0.0.1": first.address}) == init
     interrupt(first, init)
     token = {"TOKEN": last_token(type_in(first, init))}
-    type_in(second, readme.example("basic-agent join", token))
+    type_in(second, page.example("basic-agent join", token))
     # A web server that serves the uploads as another account must reach them on every host.
     third.sh("chmod 700 /srv/shop /srv/shop/media; chown root: /srv/shop/media")
     type_in(third, page.example("basic-agent join", token))
     assert third.sh("stat -c '%a %U' /srv/shop /srv/shop/media") == "711 shop\n755 shop\n"
     team.check("clustered")
     wait(type_in, first, readme.example("basic-agent status"))
-    wait(type_in, second, page.example("basic-agent status"))
-    said = type_in(third, page.example("database status"))
+    wait(type_in, second, start.example("basic-agent status"))
+    said = type_in(third, start.example("database status"))
     assert all(host.name in said for host in team.hosts)
+
+
+def setup_commands(page):
+    return [each for each in page.examples if "basic-agent setup" in each]
 
 
 def interrupt(host, init):
@@ -72,7 +77,9 @@ def fail_over(team):
     assert wait_writer(team.hosts, "shop") is not second
     type_in(third, page.example("n2 becomes the writer"))
     assert wait_writer(team.hosts, "shop") is second
-    assert type_in(first, page.example("every standby in turn")).count(" is proven") == 2
+    test = page.example("every standby in turn")
+    assert without_comment(test) == team.pages["getting-started"].example("handover --test")
+    assert type_in(first, test).count(" is proven") == 2
     said = type_in(first, page.example("basic-agent status"))
     assert "proven" in said and page.mentioned("1 host may fail without losing a commit") in said
     team.check("proven")

@@ -32,7 +32,7 @@ def troubleshoot(team):
 
 
 def roll_back(team):
-    page = team.pages["backup"]
+    page = team.pages["restore"]
     host = team.hosts[1]
     moment = team.wait_backed_up()
     Client(host, PROXY).send("DELETE", "/orders/single")
@@ -161,8 +161,8 @@ def recover(team):
     team.install_agent(host)
     team.install_script(host)
     give(host, "recovery.key", team.recovery_key)
-    page = team.pages["backup"]
-    said = type_in(host, page.example("--recover", {"10.0.0.1": host.address}))
+    page = team.pages["restore"]
+    said = type_in(host, page.example("init --recover", {"10.0.0.1": host.address}))
 
     wait(lambda: "the service address on" in json.dumps(problems(host)))
     [node] = re.findall(r"node (\S+) of cluster", said)

@@ -16,8 +16,9 @@ from harness.support import MACHINE_FINDINGS, parallel, wait
 
 AUTHORITY_ROOT = "/etc/authority.pem"
 DOMAIN = "www.example.test"
-PAGES = """before-you-start getting-started address https failover deploy backup alerts routine
-    replace-host rolling-upgrade troubleshooting uninstall""".split()
+PAGES = """before-you-start getting-started init-and-join address https failover deploy backup
+    backup-directory restore alerts routine replace-host rolling-upgrade troubleshooting uninstall
+    reference/address-reference reference/alerts-reference""".split()
 # What a provider's image might come with.
 FIREWALL = """table inet filter { chain input {
     type filter hook input priority 0; policy drop

@@ -13,8 +13,9 @@ from harness.support import REPOSITORY, run
 
 DOCS = REPOSITORY / "agent/docs"
 PAGES = [REPOSITORY / "README.md", *sorted(DOCS.rglob("*.md"))]
-# The path, in both languages.
+# The path and the tasks, in both languages, and the references that continue the path's pages.
 PATH = [page for page in PAGES if page.parent.name in ("docs", "zh")]
+PATH += [DOCS / f"reference/{name}-reference.md" for name in ("address", "alerts")]
 
 
 def prose(page):

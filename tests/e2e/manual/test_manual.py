@@ -1,4 +1,4 @@
-"""The README's first block and the manual's path, as written, on a cluster of Debian 13.
+"""The README's first block and the manual's path and tasks, as written, on a cluster of Debian 13.
 
 An example that is added to one of these pages fails the test until a step runs it, or `NOT_RUN`
 gives the reason.
@@ -26,16 +26,21 @@ from manual.team import Team
 OUTSIDE = 254
 NO_NAME = "the hosts have no DNS; the site is checked at each host's own address"
 OUTPUT = "it is output"
+NO_APT = "the hosts have no package lists; mirror/soak_setup.py runs `setup` on empty hosts"
 NOT_RUN = {
     "README": {
         "git clone": "the suite runs in a clone",
         "scripts/package": "a release build takes too long; soak_package.py runs the script",
+        "basic-agent setup": NO_APT,
     },
+    "getting-started": {"basic-agent setup": NO_APT},
+    "replace-host": {"basic-agent setup": NO_APT},
+    "restore": {"basic-agent setup": NO_APT},
     "deploy": {
         "release.tar.gz": "the shop is in git; test_releases.py runs this script",
         "shop.new": "the shop is in git; test_releases.py runs this script",
     },
-    "backup": {
+    "backup-directory": {
         "openssl rand": "the cluster has a bucket; test_backup.py runs this command",
         'dir = "/mnt/backups"': "the cluster has a bucket; test_backup.py uses these settings",
     },
@@ -54,10 +59,13 @@ NOT_RUN = {
         "netplan apply": "only the provider can route a floating address",
         "=digitalocean": "test_address_recipes.py runs the program with these variables",
         "=cloudflare": "test_address_recipes.py runs the program with these variables",
-        "--copy": "soak_configure.py copies a file",
         "dismiss=dns": NO_NAME,
         "dig ": NO_NAME,
         "curl ": NO_NAME,
+    },
+    "reference/address-reference": {
+        "sudoedit": "the test runs the same command from address.md",
+        "--copy": "soak_configure.py copies a file",
     },
     "failover": {
         "only n2": "the test of every standby includes n2",
@@ -65,6 +73,8 @@ NOT_RUN = {
     },
     "alerts": {
         "format = ": "test_alerts.py sends each format, and test_examples.py checks these tables",
+    },
+    "reference/alerts-reference": {
         "[alert_rules": "test_alerts.py uses such rules, and test_examples.py checks these tables",
     },
     "uninstall": {"To do:": OUTPUT, "curl ": NO_NAME},
