@@ -20,6 +20,9 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 const DECAY_MILLISECONDS: isize = 1000;
 
 fn main() -> ExitCode {
+    if let Some(commit) = option_env!("BASIC_AGENT_COMMIT") {
+        basic_os::version::set_commit(commit);
+    }
     if let Err(error) = basic_os::capabilities::drop_setuid_unless_root() {
         let _ = writeln!(io::stderr(), "error: cannot give up CAP_SETUID: {error}");
         return ExitCode::FAILURE;

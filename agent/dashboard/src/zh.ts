@@ -468,6 +468,7 @@ export const terms: Record<string, string> = {
   "base-copy-failed": "基础备份维护失败",
   blocked: "受阻",
   busy: "繁忙",
+  "builds-differ": "节点间 Agent 版本不一致",
   "catching-up": "追赶中",
   "certificate-expired": "证书已过期",
   "certificate-expiring": "证书即将过期",

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use basic_agent_observe::alerts::Alerts;
+use basic_agent_observe::builds::Builds;
 use basic_agent_observe::logs::Logs;
 use basic_agent_observe::nodes::Nodes;
 use basic_agent_observe::traces::Traces;
@@ -77,6 +78,10 @@ pub(super) fn start(
 
     let nodes = Nodes::new(context.monitor.clone(), rpc.clone());
     features.routes.push(api::nodes::routes(nodes));
+
+    let builds = Builds::new(cluster.clone(), rpc.clone());
+    tasks.spawn("builds of the nodes", builds.clone().run());
+    features.monitored.push(builds);
 
     let alerts = Alerts::with_receivers(
         context.reloaded.clone(),

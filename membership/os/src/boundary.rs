@@ -36,6 +36,8 @@ fn files_with(is_forbidden: fn(&str) -> bool) -> Vec<PathBuf> {
         }
     }
     assert!(files.contains(&root.join("agent/src/main.rs")));
+    // The build script runs on the machine that compiles, and is no part of the program.
+    files.retain(|path| *path != root.join("agent/build.rs"));
     files.retain(|path| {
         let source = fs::read_to_string(path).unwrap();
         source.split([';', '{']).any(is_forbidden)

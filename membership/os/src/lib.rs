@@ -10,6 +10,7 @@
 //! - `saved`: copies of data that the agent has replaced.
 //! - `backoff`: the delay between attempts. `pace`: the timing of periodic work, and `meter`: what each task costs.
 //! - `text`: files with keys and secrets, as editors save them.
+//! - `version`: the version of the running program.
 //!
 //! It depends on none of our crates, and knows nothing of the cluster or the configuration. The tests in `boundary`
 //! fail if another crate starts a program or syncs a directory by itself.
@@ -54,3 +55,5 @@ pub mod text;
 pub mod timer;
 #[doc(hidden)]
 pub mod unit;
+#[doc(hidden)]
+pub mod version;

@@ -1,5 +1,7 @@
 """One command on each host makes a cluster of one server. Run by `scripts/soak mirror`."""
 
+import re
+
 from harness.steps.systemd import set_up, wait_writer
 from harness.support import run, wait
 from mirror.servers import (
@@ -35,6 +37,8 @@ def test_an_empty_host_becomes_the_server(hosts):
     install_gallery(first)
     install_local_package(first, "thumbnails")
     token = set_up(first, "basic-agent setup --yes")
+    missing = re.findall(r"\((\w+)\.md\)", first.sh("cat /run/said"))
+    assert missing == ["address", "backup", "alerts"]
 
     assert "none was installed: thumbnails 1.0" in second.sh(f"! {setup(second, token)} 2>&1")
     second.sh("test ! -e /etc/apache2")

@@ -174,7 +174,7 @@ async fn a_scrape_shows_a_peer_fall_behind_and_catch_up_and_passes_the_linters()
         )
         .await;
     for series in [
-        "basic_agent_build_info{version=0.1.0}",
+        "basic_agent_build_info{version=0.2.0}",
         "basic_agent_node_info{cluster=jobfirst-cluster-1,node=n1}",
         "basic_agent_state{state=active}",
         "basic_agent_members{state=removed}",

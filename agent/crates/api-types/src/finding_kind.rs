@@ -88,7 +88,7 @@ kinds! {
     Migration: MigrationRolledBack, MigrationWaiting, SplitGroupUnhealthy, SplitExcludesWriter;
     SettingsNotApplied:
         SettingsInvalid, RestartRequired, CertificatePending, DomainNotServed, CertificateMissing, CertificateRenewalFailed,
-        ProxyUntrusted, SiteUnreadable, SettingsDiffer, ChangeNotFollowed;
+        ProxyUntrusted, SiteUnreadable, SettingsDiffer, ChangeNotFollowed, BuildsDiffer;
     KeysDiffer;
     BackupFailed:
         BackupIncomplete, BackupsNotPruned, BackupsLate, BackupsUnscheduled, ContinuousBackupFailed,

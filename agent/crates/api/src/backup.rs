@@ -91,7 +91,7 @@ async fn backup(
     let about = About {
         cluster: store.cluster.clone(),
         node: cluster.identity().id.to_string(),
-        agent: env!("CARGO_PKG_VERSION").to_owned(),
+        agent: basic_os::version::current().to_owned(),
         collections: query
             .collections
             .as_deref()

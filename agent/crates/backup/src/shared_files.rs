@@ -53,7 +53,7 @@ impl SharedFiles {
             about: About {
                 cluster: config.node.cluster.to_string(),
                 node: node.name().to_owned(),
-                agent: env!("CARGO_PKG_VERSION").to_owned(),
+                agent: basic_os::version::current().to_owned(),
                 collections: Some(TABLES.map(collection).into()),
             },
         }

@@ -1,6 +1,40 @@
-//! The top-level `--help`, with the commands in groups. clap lists subcommands only under one heading.
+//! What the help shows first: the commands in groups, because clap lists them only under one heading, and the usual
+//! flags of the commands that set a node up.
 
-use clap::{Command, Subcommand as _};
+use clap::{Arg, Command, Subcommand as _};
+
+pub(super) const SETUP_EXAMPLE: &str = "\
+Examples:
+  sudo basic-agent setup          on the server, while the app runs
+  sudo basic-agent setup -        on each empty host; it asks for the token
+
+--help lists all flags.";
+
+pub(super) const INIT_EXAMPLE: &str = "\
+Example:
+  sudo basic-agent init --detect --service --public --closed --advertise 10.0.0.1:9400
+
+With --detect, the node is named after its host, the topology is primary, and the app usually runs only on the writer.
+If the other hosts are empty, use `basic-agent setup` instead. --help lists all flags.";
+
+pub(super) const JOIN_EXAMPLE: &str = "\
+Example:
+  sudo basic-agent join - --detect --service
+
+--help lists all flags.";
+
+/// The flags that `-h` shows for `setup`, `init` and `join`.
+const USUAL_FLAGS: [&str; 9] = [
+    "app",
+    "detect",
+    "service",
+    "public",
+    "closed",
+    "advertise",
+    "run-on",
+    "recover",
+    "yes",
+];
 
 /// The everyday commands come first.
 const GROUPS: [(&str, &[&str]); 6] = [
@@ -8,14 +42,12 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Everyday",
         &[
             "setup",
-            "init",
-            "join",
             "configure",
-            "run",
             "status",
             "doctor",
             "logs",
             "deploy",
+            "handover",
             "backup",
             "restore",
         ],
@@ -36,8 +68,10 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Nodes",
         &[
+            "init",
+            "join",
+            "run",
             "members",
-            "handover",
             "drain",
             "undrain",
             "leave",
@@ -92,11 +126,35 @@ pub(super) fn template() -> String {
     text + &format!("\n{heading}Options:{heading:#}\n{{options}}\n")
 }
 
+/// Leaves a flag that few people need to `--help`.
+pub(super) fn only_usual_flags(flag: Arg) -> Arg {
+    let is_rare = flag
+        .get_long()
+        .is_some_and(|name| !USUAL_FLAGS.contains(&name));
+    flag.hide_short_help(is_rare)
+}
+
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory as _;
 
     use super::*;
+
+    #[test]
+    fn the_short_help_has_the_usual_flags_and_the_long_help_has_all() {
+        let mut cli = crate::Cli::command();
+        let init = cli.find_subcommand_mut("init").unwrap();
+        let short = init.render_help().to_string();
+        for name in USUAL_FLAGS {
+            assert!(short.contains(&format!("  --{name}")), "{name}");
+        }
+        for name in ["setup", "init", "join"] {
+            let command = cli.find_subcommand_mut(name).unwrap();
+            assert!(!command.render_help().to_string().contains("  --topology"));
+            let long = command.render_long_help().to_string();
+            assert!(long.contains("  --topology"));
+        }
+    }
 
     #[test]
     fn every_command_is_in_one_group() {

@@ -394,6 +394,9 @@ impl Init {
         if !self.setup.service {
             output.remark(format_args!("start it here:\n  {run}"));
         }
+        if self.setup.reproduces {
+            crate::setup::note_missing(&node.settings, output);
+        }
         let sudo = if self.setup.service { "sudo " } else { "" };
         output.remark(format_args!(
             "to add a node, run this on it{same_flags} (the token is a secret):\n  {sudo}{join}"

@@ -124,6 +124,9 @@ impl Join {
             if self.setup.service {
                 self.offer_test(identity.id.as_str(), environment, output)?;
             }
+            if self.setup.reproduces {
+                crate::setup::note_missing(&node.settings, output);
+            }
         } else if let Some(service) = service {
             service.install(&node, output)?;
             Service::start(attempts.iter().any(Attempt::has_reached), None, output)?;

@@ -95,7 +95,8 @@ use output::Output;
 
 /// Turns an ordinary one-node HTTP server into a cluster: one agent beside each server.
 #[derive(Debug, Parser)]
-#[command(name = "basic-agent", version, disable_help_subcommand = true, help_template = help::template())]
+#[command(name = "basic-agent", version = basic_os::version::current())]
+#[command(disable_help_subcommand = true, help_template = help::template())]
 pub struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -158,11 +159,14 @@ enum Command {
     ///
     /// On the server, it is `init --detect --service --closed --public=passthrough --mirror`. With a token or with --recover,
     /// it first installs the server's packages, creates its accounts, and copies its code and its settings.
+    #[command(mut_args(help::only_usual_flags), after_help = help::SETUP_EXAMPLE)]
     Setup(setup::Setup),
     /// Set up the first node of a cluster and print a join token; --detect finds the settings, and --recover
     /// takes them from a backup, with the data.
+    #[command(mut_args(help::only_usual_flags), after_help = help::INIT_EXAMPLE)]
     Init(init::Init),
     /// Set up another node with a join token, or rejoin after removal.
+    #[command(mut_args(help::only_usual_flags), after_help = help::JOIN_EXAMPLE)]
     Join(join::Join),
     /// Change the settings of every node, from this host.
     ///

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use basic_agent_config::Environment;
+use basic_agent_config::{Environment, Settings};
 use basic_os::program::Program;
 use clap::builder::Resettable;
 use clap::{Arg, Args};
@@ -14,6 +14,8 @@ use crate::join::Join;
 use crate::output::Output;
 
 const PEER_PORT: u16 = 9400;
+/// Where the package installs the manual.
+const MANUAL: &str = "/usr/share/doc/basic-agent";
 
 /// Flags of `setup`.
 #[derive(Debug, Args)]
@@ -52,6 +54,18 @@ impl Setup {
             arguments.address = Some(own_address(arguments.may_ask(), output)?);
         }
         init.execute(output)
+    }
+}
+
+/// Names what protects a site besides the cluster, and is not set up yet.
+pub(super) fn note_missing(settings: &Settings, output: &mut Output) {
+    output.remark(format_args!("still to do, with the manual in {MANUAL}:"));
+    output.remark("  - give the site an address that follows the cluster, unless it has one; until then visitors depend on one host (address.md)");
+    if settings.backup.dir.is_none() && settings.offsite.url.is_none() {
+        output.remark("  - schedule backups; the cluster also replicates a mistake (backup.md)");
+    }
+    if settings.alerts.receivers.is_empty() {
+        output.remark("  - add a receiver of alerts; nobody is told of a failed host (alerts.md)");
     }
 }
 

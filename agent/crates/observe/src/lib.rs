@@ -18,6 +18,8 @@
 //! node. The HTTP handlers are not here: the `api` crate calls into these modules.
 
 pub mod alerts;
+#[doc(hidden)]
+pub mod builds;
 pub mod events;
 mod fan_out;
 mod findings;

@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 use crate::fan_out;
 use crate::monitor::Monitor;
 
-const METHOD: &str = "nodes.resources";
+pub(crate) const METHOD: &str = "nodes.resources";
 /// The period over which CPU usage is measured. The kernel counts in ticks of 10 ms.
 const CPU_WINDOW: Duration = Duration::from_millis(250);
 
@@ -60,7 +60,7 @@ async fn measure(monitor: Monitor) -> Result<NodeResources, String> {
 
     let mut resources = NodeResources::default();
     resources.node = sources.cluster.identity().id.to_string();
-    resources.version = env!("CARGO_PKG_VERSION").to_owned();
+    resources.version = basic_os::version::current().to_owned();
     resources.uptime_seconds = sources.began.elapsed().as_secs_f64();
     resources.cpus = after.map(|times| times.cpus);
     resources.cpu_usage = after.and_then(|after| after.usage_since(before?));

@@ -226,7 +226,7 @@ impl Backups {
             about: About {
                 cluster: config.node.cluster.to_string(),
                 node: node.to_owned(),
-                agent: env!("CARGO_PKG_VERSION").to_owned(),
+                agent: basic_os::version::current().to_owned(),
                 collections: None,
             },
             replica,

@@ -35,7 +35,7 @@ pub struct Removal {
 pub(super) fn started(identity: &Identity, last: Option<&Record>, now: SystemTime) -> Fact {
     let crashed = last.map(|record| record.fact.kind == Kind::NodeStarted);
     let id = &identity.id;
-    let version = env!("CARGO_PKG_VERSION");
+    let version = basic_os::version::current();
     let message = match crashed {
         Some(true) => {
             format!("the agent of {id} started after an unclean shutdown")

@@ -55,7 +55,7 @@ impl Node {
 impl Collector for Node {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut encoder = Encoder::new(encoder);
-        let version = env!("CARGO_PKG_VERSION");
+        let version = basic_os::version::current();
         encoder.info("build", "Build information.", &[("version", version)])?;
         let labels = [("node", self.id.as_str()), ("cluster", &self.cluster)];
         encoder.info("node", "Node id and cluster name.", &labels)?;

@@ -205,7 +205,7 @@ impl Monitor {
             state: announced.as_str().into(),
             ready: self.readiness().is_ok(),
             requests_cut: sources.requests_cut.load(Ordering::Relaxed),
-            version: env!("CARGO_PKG_VERSION").into(),
+            version: basic_os::version::current().into(),
             uptime_seconds: sources.began.elapsed().as_secs_f64(),
             members: counts,
             app: if lacks_app { App::default() } else { app },

@@ -96,7 +96,7 @@ pub(super) fn open(
         .build()?;
     let service = [
         ("service.name", "basic-agent"),
-        ("service.version", env!("CARGO_PKG_VERSION")),
+        ("service.version", basic_os::version::current()),
         ("service.namespace", cluster),
         ("service.instance.id", node),
     ];

@@ -86,7 +86,7 @@ impl Report {
         let (described, facts) = Snapshot::record(Purpose::Report, || describe(&given));
         let plan = conclude(described, &facts).unwrap_or_else(|error| vec![error.with_causes()]);
         let report = Self {
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: basic_os::version::current().to_owned(),
             settings: given,
             plan,
             facts,
