@@ -3,6 +3,9 @@
 Three hosts with systemd are set up with `--detect --service`, beside PostgreSQL, Redis, uploads, a
 worker and a crontab line. With RELEASED_AGENT, that binary forms the cluster and is measured first,
 and the nodes are then upgraded. BENCH_IDLE_SECONDS is the length of each measurement (60).
+
+`-k further` measures what a further database server adds. Two clusters with MariaDB run at the same
+time, and one of them also has PostgreSQL.
 """
 
 import os
@@ -11,6 +14,10 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from harness.cluster import hosts_of
+from harness.steps.further import ROWS, add_further, wait_together
+from harness.steps.measuring import Usage
+from harness.stores import ManagedServer
 from lifecycle.steps import place_orders, servers
 
 SECONDS = int(os.environ.get("BENCH_IDLE_SECONDS", 60))
@@ -60,3 +67,24 @@ def test_idle(engine, directory):
                 host.sh("umount --lazy /usr/bin/basic-agent; systemctl restart basic-agent")
                 stack.wait_well()
         measure(stack, "current")
+
+
+def test_a_further_server(directory):
+    with (
+        hosts_of(directory / "one", "mariadb", ManagedServer) as one,
+        hosts_of(directory / "two", "mariadb", ManagedServer) as two,
+    ):
+        add_further(two, "postgres")
+        one.start(ROWS)
+        two.start(ROWS)
+        assert wait_together(two) is two[0]
+        time.sleep(SETTLING_SECONDS)
+        before = {host: Usage.of([host.agent]) for host in (*one, *two)}
+        time.sleep(SECONDS)
+        # The CPU time is in microseconds.
+        shares = {
+            host: Usage.of([host.agent]).since(then, SECONDS * 1e6).cpu
+            for host, then in before.items()
+        }
+        for role, plain, further in zip(("writer", "standby"), one, two, strict=False):
+            print(f"\n{role}: {shares[plain]:.2%} with one server, {shares[further]:.2%} with two")

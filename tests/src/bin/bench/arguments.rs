@@ -66,7 +66,7 @@ Examples:
   scripts/bench acceptance --minutes 60 --check
   scripts/bench inventory                  the scan for the app's files, and the watcher; as root
   scripts/bench idle                       the CPU time of an idle agent under systemd; as root
-  scripts/bench public                     1,000 users of a site with HTTPS, with and without the agent; as root
+  scripts/bench site                       a site on a cluster beside one plain host, and 1,000 users; as root
   scripts/bench passthrough                memory for idle connections that are passed through; as root
   scripts/bench mirror                     the first copy of 200,000 files, beside rsync; as root
   BENCH_MINUTES=60 scripts/bench writer    failover after a kill and a cut, and stability; as root
