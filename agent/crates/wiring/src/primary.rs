@@ -301,11 +301,16 @@ fn inform(
     let verdict = candidacy(&own, duty);
     // The app's files follow the first server's writer.
     let has_files = duty != Duty::FurtherDatabase;
+    let members = cluster.members();
+    let lossy = members.iter().filter(|member| {
+        duty == Duty::Database && has(&conditions.of(member), ConditionKind::PacketLoss)
+    });
     let host = HostReport {
         is_second_choice: verdict.rank == Rank::SecondChoice,
         is_out_of_rotation: candidacy(&own, Duty::Rows).rank < Rank::Fit,
         is_impaired: duty == Duty::Database && own.iter().any(NodeCondition::impairs_requests),
         is_lossy: has(&own, ConditionKind::PacketLoss),
+        lossy_apps: lossy.map(|member| member.id.to_string()).collect(),
         has_hung_app: duty == Duty::Site
             && has(&own, ConditionKind::PagesFail)
             && own.iter().any(is_hang),

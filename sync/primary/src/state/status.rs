@@ -91,6 +91,10 @@ pub struct HostReport {
     /// It loses many packets to the other nodes.
     #[serde(skip)]
     pub is_lossy: bool,
+    /// The nodes that lose many packets and run an app that others run too. A node reports that with several copies, so
+    /// this is known before its status arrives.
+    #[serde(skip)]
+    pub lossy_apps: std::collections::BTreeSet<String>,
     /// It runs the site's only app, which has stopped responding.
     #[serde(skip)]
     pub has_hung_app: bool,

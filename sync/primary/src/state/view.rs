@@ -375,7 +375,8 @@ impl View {
         let nodes = || self.peers.iter().chain([(&self.config.node, &self.own)]);
         let is_sound = |node: &String, host: &HostReport| {
             let lags = nodes().any(|(_, other)| other.host.lagging.contains(node));
-            !(lags || host.lacks_storage || host.is_unwritable || host.is_impaired)
+            let is_impaired = host.is_impaired || self.host.lossy_apps.contains(node);
+            !(lags || host.lacks_storage || host.is_unwritable || is_impaired)
         };
         let relaying = || nodes().filter(|(_, status)| status.relaying);
         let has_alternative = relaying()
@@ -386,7 +387,7 @@ impl View {
         let avoids_loss =
             is_moving && relaying().any(|(node, status)| is_sound(node, &status.host));
         relaying()
-            .filter(|(_, status)| !(avoids_loss && status.host.is_lossy && status.host.is_impaired))
+            .filter(|(node, _)| !(avoids_loss && self.host.lossy_apps.contains(*node)))
             .filter(|(node, status)| !has_alternative || is_sound(node, &status.host))
             .map(|(node, _)| node.clone())
             .collect()
@@ -680,9 +681,8 @@ mod tests {
         let observe = |view: &mut View, time| {
             view.observe(time);
             view.own.relaying = true;
-            view.own.host.is_lossy = true;
-            view.own.host.is_impaired = true;
         };
+        view.host.lossy_apps.insert("a".to_owned());
         let other = view.peers.entry("b".to_owned()).or_default();
         other.relaying = true;
         other.host.is_out_of_rotation = true;
@@ -695,6 +695,21 @@ mod tests {
         let successor = Node::new("b", 2);
         view.quorum.record.as_mut().unwrap().phase = Phase::Draining { successor };
         assert_eq!(Vec::from_iter(view.serving()), ["b"]);
+    }
+
+    #[test]
+    fn a_lossy_peer_gets_no_requests_before_its_status_says_so() {
+        let mut view = promoted_writer(Instant::now());
+        view.own.relaying = true;
+        view.peers.entry("b".to_owned()).or_default().relaying = true;
+        assert_eq!(Vec::from_iter(view.serving()), ["a", "b"]);
+        view.host.lossy_apps.insert("b".to_owned());
+        assert_eq!(Vec::from_iter(view.serving()), ["a"]);
+
+        view.own.host.is_out_of_rotation = true;
+        let successor = Node::new("b", 2);
+        view.quorum.record.as_mut().unwrap().phase = Phase::Draining { successor };
+        assert_eq!(Vec::from_iter(view.serving()), ["a"]);
     }
 
     #[test]
