@@ -1,4 +1,5 @@
-//! Tells the binary the commit that it is built from, in `BASIC_AGENT_COMMIT`.
+//! Tells the binary the commit that it is built from, in `BUILD_COMMIT`. `cargo run` also passes that variable to the
+//! program, which would take one with the prefix `BASIC_AGENT_` for a setting.
 //!
 //! A debug build names none, because each commit would compile it again. Nor does a build from sources without git.
 
@@ -21,7 +22,7 @@ fn main() {
     if env::var("PROFILE").is_ok_and(|profile| profile == "release")
         && let Some(commit) = commit()
     {
-        println!("cargo::rustc-env=BASIC_AGENT_COMMIT={commit}");
+        println!("cargo::rustc-env=BUILD_COMMIT={commit}");
     }
 }
 

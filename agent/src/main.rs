@@ -20,7 +20,7 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 const DECAY_MILLISECONDS: isize = 1000;
 
 fn main() -> ExitCode {
-    if let Some(commit) = option_env!("BASIC_AGENT_COMMIT") {
+    if let Some(commit) = option_env!("BUILD_COMMIT") {
         basic_os::version::set_commit(commit);
     }
     if let Err(error) = basic_os::capabilities::drop_setuid_unless_root() {
