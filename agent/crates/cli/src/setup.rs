@@ -77,6 +77,7 @@ fn without_implied(flag: Arg) -> Arg {
             .requires(Resettable::Reset)
             .long_help(None)
             .help("How the site's own ports work on every node [default: passthrough]"),
+        "run-on" => flag.help("Where the app runs: writer, or all [default: writer]"),
         "yes" => flag.requires(Resettable::Reset).help("Do not ask"),
         _ => flag,
     }
