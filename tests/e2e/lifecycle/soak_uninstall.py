@@ -111,7 +111,7 @@ def test_a_cluster_that_a_release_has_set_up(engine, directory, release):
         place_orders(second, "a")
         for host in second, first:
             host.sh("umount --lazy /usr/bin/basic-agent; systemctl restart basic-agent")
-            stack.wait_well()
+            stack.wait_well(is_upgrading=host is not first)
         if stack.roles()[0] is not first:
             first.agent(f"handover {first.name}").expect()
         print(second.agent("uninstall --yes").expect())

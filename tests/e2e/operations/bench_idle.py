@@ -65,7 +65,7 @@ def test_idle(engine, directory):
             measure(stack, "released")
             for host in reversed(stack.roles()):
                 host.sh("umount --lazy /usr/bin/basic-agent; systemctl restart basic-agent")
-                stack.wait_well()
+                stack.wait_well(is_upgrading=True)
         measure(stack, "current")
 
 

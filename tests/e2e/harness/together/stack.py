@@ -57,12 +57,14 @@ class Members:
         writer = max(self.hosts, key=lambda host: names.count(host.name))
         return [writer, *self.others(writer)]
 
-    def problems(self) -> list[str]:
-        """Empty if every agent reports that all is well."""
+    def problems(self, is_upgrading: bool = False) -> list[str]:
+        """Empty if every agent reports that all is well. During an upgrade, builds may differ."""
         found = set()
         for host in self.hosts:
             for finding in host.findings():
                 if len(self.hosts) < 3 and finding["fact"].endswith("(redundancy)"):
+                    continue
+                if is_upgrading and finding.get("kind") == "builds-differ":
                     continue
                 found.add(f"{finding['code']}: {finding['fact']} ({finding.get('cause')})")
             safety = host.api("/v1/safety")
@@ -97,12 +99,12 @@ class Members:
                 deleted.append(f"{host.name}:{path}")
         return deleted
 
-    def wait_well(self) -> None:
+    def wait_well(self, is_upgrading: bool = False) -> None:
         def is_well() -> bool:
             self.delete_saved_copies()
-            return not self.problems()
+            return not self.problems(is_upgrading)
 
-        assert until(is_well, RECOVERY_TIMEOUT, 1), self.problems()
+        assert until(is_well, RECOVERY_TIMEOUT, 1), self.problems(is_upgrading)
 
 
 class Stack(Members):
