@@ -3,6 +3,7 @@
 //! A directory is behind from the agent's start, and after a wipe. It has caught up once it has the files of a node that
 //! is not behind, or of every node that it has met. So losing the source halfway does not pass for catching up.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -24,6 +25,8 @@ const FOLLOWERS_WAIT: Duration = Duration::from_millis(500);
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// The same, while a live node does not respond to this one. Its link is then cut rather than busy.
 const SILENT_STALL_MAX: Duration = Duration::from_secs(5);
+/// How long a new writer waits for a node that loses packets, whose acknowledged files the others have too.
+const LOSSY_WAIT: Duration = Duration::from_millis(300);
 /// A shorter time behind is no reason to move requests or the writer's role.
 const BEHIND_GRACE: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(50);
@@ -44,7 +47,7 @@ impl Directories {
             })
     }
 
-    /// For a new writer: fetches what only other standbys have, unless that stalls.
+    /// For a new writer: fetches what only other nodes have, unless that stalls.
     pub async fn take_over(&self) {
         let trees = || self.0.trees.iter();
         while trees().any(|tree| tree.behind_since.lock().is_some()) {
@@ -54,10 +57,15 @@ impl Directories {
             let of = |tree: &Tree| (*tree.head.borrow(), tree.staged_bytes.load(Relaxed));
             trees().map(|tree| of(tree)).collect::<Vec<_>>()
         };
-        let (mut catching_up, mut last) = (
-            std::pin::pin!(self.catch_up_with(FOLLOWERS_WAIT)),
-            progress(),
-        );
+        let catching_up = async {
+            let names = self.names();
+            tokio::select! {
+                () = self.fetch_all(&names) => {}
+                () = self.fetch_without_lossy_member(&names) => {}
+            }
+            let _ = timeout(FOLLOWERS_WAIT, self.await_followers()).await;
+        };
+        let (mut catching_up, mut last) = (std::pin::pin!(catching_up), progress());
         let mut moved = Instant::now();
         while timeout(10 * POLL, &mut catching_up).await.is_err() {
             if std::mem::replace(&mut last, progress()) != last {
@@ -76,24 +84,44 @@ impl Directories {
     /// Returns once this node has every file that the live members have now, and holds their responses. It does not
     /// return while a directory is unavailable or its disk is full.
     pub async fn catch_up(&self) {
-        self.catch_up_with(UNREACHABLE_WAIT).await;
+        self.fetch_all(&self.names()).await;
+        let _ = timeout(UNREACHABLE_WAIT, self.await_followers()).await;
     }
 
-    async fn catch_up_with(&self, followers_wait: Duration) {
-        self.fetch_all(&self.names()).await;
-        // Wait for the peers to follow this node, or its first uploads would not wait for any of them.
-        let following = async {
-            let members = self.0.members.borrow().clone();
-            for tree in &self.0.trees {
-                for node in members.keys() {
-                    let is_linked = matches!(self.0.links.borrow().get(node), Some(Link::Up(_)));
-                    if is_linked && !tree.progress.borrow().lacking.contains(node) {
-                        tree.await_follower(node).await;
-                    }
+    /// Waits for the peers to follow this node, or its first uploads would not wait for any of them.
+    async fn await_followers(&self) {
+        let members = self.0.members.borrow().clone();
+        for tree in &self.0.trees {
+            for (node, _) in members.iter().filter(|(_, member)| !member.is_lossy) {
+                let is_linked = matches!(self.0.links.borrow().get(node), Some(Link::Up(_)));
+                if is_linked && !tree.progress.borrow().lacking.contains(node) {
+                    tree.await_follower(node).await;
                 }
             }
-        };
-        let _ = timeout(followers_wait, following).await;
+        }
+    }
+
+    /// Returns once this node has the files of all members but one that loses packets. An acknowledged file is on two
+    /// nodes, so none is missing then. What only that member has arrives later, as it does after a failover.
+    async fn fetch_without_lossy_member(&self, names: &[String]) {
+        loop {
+            sleep(LOSSY_WAIT).await;
+            let members = self.0.members.borrow().clone();
+            let (lossy, sound): (Vec<_>, Vec<_>) = (members.iter())
+                .filter(|(_, member)| !member.has_left)
+                .partition(|(_, member)| member.is_lossy);
+            if lossy.len() != 1 || sound.is_empty() {
+                continue;
+            }
+            let fetches = sound.iter().map(|(node, _)| self.fetch_from(node, names));
+            let outcomes = join_all(fetches).await;
+            let has_room = |tree: &Arc<Tree>| !tree.has_problem(ProblemKind::Full);
+            if (outcomes.iter()).all(|outcome| *outcome == Some(Outcome::Replicated))
+                && (self.0.trees.iter()).all(|tree| tree.is_current() && has_room(tree))
+            {
+                return;
+            }
+        }
     }
 
     fn has_silent_member(&self) -> bool {

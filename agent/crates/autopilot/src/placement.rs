@@ -15,7 +15,9 @@ use basic_membership::{Cluster, Member, MemberState};
 use basic_os::pace;
 use basic_primary::Primary;
 use basic_writer::{Clearance, Lease, Quorum, Version, Voter};
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -32,6 +34,11 @@ const _: () = assert!(basic_os::process::reaper::LEASE.as_nanos() == Lease::DURA
 const HAS_STOPPED: &str = "placement.has-stopped";
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Over a link that loses packets, few calls end within [`CALL_TIMEOUT`]. So further ones overlap, and get more time.
+const HEDGE_INTERVAL: Duration = Duration::from_millis(100);
+const HEDGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A longer wait before the start is logged with its parts.
+const SLOW_START: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What runs only on the writer.
@@ -180,6 +187,7 @@ impl Placement {
                 return std::future::pending().await;
             };
             let cleared = async {
+                let began = Instant::now();
                 let members = self.cluster.members();
                 let others = members
                     .iter()
@@ -197,12 +205,14 @@ impl Placement {
                         Clearance::SILENCE_MIN
                     })
                 );
+                let stopped = began.elapsed();
                 if let Some(directories) = self.jobs.directories.get() {
                     directories.take_over().await;
                 }
                 let tenure =
                     futures_util::future::OptionFuture::from(self.mirror().map(Mirror::take_over))
                         .await;
+                let fetched = began.elapsed();
                 if let Some(primary) = &self.primary {
                     primary.app_permission_changes(false).await;
                 }
@@ -213,6 +223,14 @@ impl Placement {
                 {
                     sleep(POLL_INTERVAL).await;
                 }
+                if began.elapsed() > SLOW_START {
+                    info!(
+                        other_nodes_ms = stopped.as_millis(),
+                        files_ms = (fetched - stopped).as_millis(),
+                        stores_ms = (began.elapsed() - fetched).as_millis(),
+                        "the new writer had to wait before starting its processes"
+                    );
+                }
                 tenure
             };
             tokio::select! {
@@ -222,7 +240,34 @@ impl Placement {
         }
     }
 
+    /// Waits until a member runs nothing of an earlier term.
     async fn await_stopped(&self, member: &Member, term: Version) {
+        tokio::select! {
+            () = self.await_clearance(member, term) => {}
+            () = self.hedge_clearance(member, term) => {}
+        }
+    }
+
+    /// Returns if one of many overlapping calls says that the member has stopped. They may arrive late, so they do not
+    /// claim to have heard it, and renew no lease.
+    async fn hedge_clearance(&self, member: &Member, term: Version) {
+        sleep(CALL_TIMEOUT / 2).await;
+        let request = (term, false);
+        let (mut calls, mut due) = (FuturesUnordered::new(), Instant::now());
+        loop {
+            tokio::select! {
+                Some(response) = calls.next() => if let Ok(true) = response {
+                    return;
+                },
+                () = sleep_until(due) => {
+                    calls.push(self.rpc.call(member, HAS_STOPPED, &request, HEDGE_TIMEOUT));
+                    due = Instant::now() + HEDGE_INTERVAL;
+                }
+            }
+        }
+    }
+
+    async fn await_clearance(&self, member: &Member, term: Version) {
         let mut clearance = Clearance::new(Instant::now().into_std());
         loop {
             let request = (term, clearance.has_heard());

@@ -510,6 +510,39 @@ async fn a_node_that_loses_packets_is_not_awaited_once_another_has_the_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_writer_does_without_a_lossy_node_only_if_all_others_have_responded() {
+    let cluster = Cluster::start(3).await;
+    assert_eq!(
+        cluster.upload(0, "photo", "photo").await,
+        Outcome::Replicated
+    );
+    // Nobody can fetch this file, so the former writer never confirms that its successor has everything.
+    for node in [1, 2] {
+        (cluster.node(node).0.trees[0].fetching)
+            .send_modify(|claims| drop(claims.insert(b"video".to_vec(), "other".to_owned())));
+    }
+    write(&cluster.root(0).join("video"), "video").unwrap();
+    let successor = cluster.node(1);
+    let describe = |is_lossy, is_standby_live| {
+        let mut members = successor.0.members.borrow().clone();
+        members.get_mut("0").unwrap().is_lossy = is_lossy;
+        members.get_mut("2").unwrap().is_live = is_standby_live;
+        successor.set_members(members);
+    };
+    for (is_lossy, is_standby_live) in [(false, true), (true, false)] {
+        describe(is_lossy, is_standby_live);
+        let taken = timeout(Duration::from_secs(1), successor.take_over()).await;
+        assert!(taken.is_err(), "{is_lossy} {is_standby_live}");
+    }
+    describe(true, true);
+    timeout(TIMEOUT / 3, successor.take_over()).await.unwrap();
+    assert_eq!(cluster.read(1, "photo").as_deref(), Some("photo"));
+    assert_eq!(cluster.read(1, "video"), None);
+    (successor.0.trees[0].fetching).send_modify(|claims| claims.clear());
+    until("the rest arrives", || cluster.read(1, "video").is_some()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_from_a_slow_node_does_not_hold_up_the_same_file_from_a_quick_one() {
     let cluster = Cluster::start_with(2, |_| {}).await;
     let tree = cluster.node(1).0.trees[0].clone();
