@@ -59,8 +59,10 @@ pub fn is_snapshot_outdated(directory: &Path) -> bool {
     else {
         return true;
     };
-    let logs = logs.into_iter().flatten().flatten();
-    logs.filter_map(|it| changed(&it.path())).max() > changed(&directory.join(SNAPSHOT))
+    let files = logs.into_iter().flatten().flatten().map(|it| it.path());
+    // The manifest holds no data, and Redis 8 writes it once more after its last snapshot.
+    let logs = files.filter(|it| it.extension().is_none_or(|it| it != "manifest"));
+    logs.filter_map(|it| changed(&it)).max() > changed(&directory.join(SNAPSHOT))
 }
 
 /// Whether a service of Redis has `appendonly yes`.
@@ -97,6 +99,7 @@ mod tests {
         fs::create_dir(directory.path().join("appendonlydir")).unwrap();
         assert!(is_outdated_after("appendonlydir/1.aof", 1));
         assert!(!is_outdated_after(SNAPSHOT, 1));
+        assert!(!is_outdated_after("appendonlydir/log.aof.manifest", 2));
         assert!(is_outdated_after("appendonlydir/2.aof", 2));
     }
 
