@@ -1,5 +1,8 @@
 """`setup` brings a Compose project to hosts that have only Docker. Run by `scripts/soak mirror`."""
 
+import shutil
+from pathlib import Path
+
 from containers.docker import SHARED, docker_hosts
 from containers.hosts import APP, PROXY
 from containers.projects import LEDGER
@@ -14,10 +17,14 @@ from containers.service import (
 )
 from harness.steps.backups import restorable_moment
 from harness.steps.systemd import detect, init, install_agent, report, set_up
-from harness.support import wait
+from harness.support import SCRIPTS, run, wait
 from mirror.servers import STORE, setup
 
 IMAGE = "localhost/shop:1"
+NGINX = f"""pid /run/nginx.pid;
+events {{}}
+http {{ server {{ listen 80; location / {{ proxy_pass http://localhost:{APP}; }} }} }}
+"""
 
 
 def build(host, version):
@@ -62,6 +69,25 @@ def test_a_project_and_its_built_image_survive_their_host(directory):
         first.destroy()
         assert_stored(others[0], PROXY, ["a", "b"])
         assert call(others[1], PROXY, "/").json() == "v2"
+
+
+def test_a_project_behind_the_hosts_nginx_is_found_without_a_flag(directory):
+    web = Path(run(SCRIPTS / "test-system", "debian-13-web").strip())
+    with docker_hosts(directory, SHOP.images) as boot:
+        [host] = boot(1)
+        install_shop(host)
+        build(host, "v1")
+        host.compose("up -d")
+        for path in "usr/sbin/nginx", "usr/lib/systemd/system/nginx.service":
+            shutil.copy(web / path, host.path(f"/{path}"))
+        host.write("/etc/nginx/nginx.conf", NGINX)
+        host.sh("mkdir -p /var/log/nginx /var/lib/nginx; systemctl enable --now nginx")
+        wait(call, host, 80, "/a", "")
+
+        set_up(host, setup(host))
+        host.sh("grep -x 'container = \"web\"' /etc/basic-agent/basic-agent.toml")
+        call(host, 80, "/b", "")
+        assert_stored(host, 80, ["a", "b"])
 
 
 def install_ledger(host):

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::io;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use basic_agent_config::AppUrl;
@@ -148,7 +149,7 @@ impl App {
             Err(Hidden::Permission)
         } else if own_ancestors.any(|ancestor| ancestor.pid == main.pid) {
             Err(Hidden::Parent)
-        } else if names::CONTAINER_TOOLS.contains(&&*main.name) || main.has_other_namespace("pid") {
+        } else if is_contained(&main) {
             Err(Hidden::Container)
         } else if unit.is_none() && only_passes_on(&main) {
             Err(Hidden::Behind(main.name))
@@ -161,6 +162,18 @@ impl App {
                 pool_user: account.map(|it| it.user),
                 ..Self::around(main, unit.map(str::to_owned), &all)
             })
+        }
+    }
+
+    /// The published port of a container, if the web server at `url` passes the front page's requests to one.
+    #[doc(hidden)]
+    pub fn container_behind(url: &AppUrl) -> Option<SocketAddr> {
+        let all = Process::all();
+        let server = addresses_of(url).and_then(|addresses| listener(&addresses, &all));
+        let front = Front::of(&server.ok().filter(only_passes_on)?, url, None)?;
+        match (front.upstreams.first()?, upstream_of(&front, &all)?) {
+            (Address::Ip(address), process) if is_contained(&process) => Some(*address),
+            _ => None,
         }
     }
 
@@ -304,6 +317,10 @@ fn oldest_in(unit: &str, all: &[Process]) -> Option<Process> {
     all.iter()
         .find(|it| it.unit().as_deref() == Some(unit))
         .cloned()
+}
+
+fn is_contained(process: &Process) -> bool {
+    names::CONTAINER_TOOLS.contains(&&*process.name) || process.has_other_namespace("pid")
 }
 
 fn only_passes_on(process: &Process) -> bool {

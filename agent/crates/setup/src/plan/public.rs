@@ -9,6 +9,7 @@ use super::decisions::Plan;
 use super::{Origin, Request, Result, group};
 use crate::configure::edits;
 use crate::error::Error;
+use crate::inspect::app::App;
 use crate::node::{NewNode, flag};
 use crate::public::install::{self, Source};
 use crate::public::site::SiteFiles;
@@ -21,7 +22,21 @@ pub(crate) fn locate_app(request: &mut Request) -> Result<()> {
         return Ok(());
     };
     let port = |url: &str| HttpUrl::parse_api(url).map_or(0, |it| it.host_port().port());
-    let address = decide::first_address(request.value("app.url").map(port), mode)?;
+    let mut address = decide::first_address(request.value("app.url").map(port), mode)?;
+    // A Compose project is found by its published port. With flags that name the app's state, it need not be found.
+    let keys = [
+        "app.url",
+        "app.unit",
+        "app.command",
+        "app.directories",
+        "database.url",
+    ];
+    if let Some(url) = &address
+        && !keys.iter().any(|key| request.has(key))
+        && let Some(published) = App::container_behind(&request.client(Some(url))?.url)
+    {
+        address = Some(format!("http://{published}"));
+    }
     request
         .flags
         .extend(address.map(|url| flag("--app-url", url)));
