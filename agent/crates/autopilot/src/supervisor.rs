@@ -53,6 +53,8 @@ const SETTLING_TIME: Duration = Duration::from_secs(1);
 /// A new version may take this many times as long to start as the running one, and `TRIAL_MIN` in any case.
 const TRIAL_FACTOR: u32 = 3;
 const TRIAL_MIN: Duration = Duration::from_secs(10);
+/// A host's first start is slower, because it reads the code from the disk and compiles it.
+const COLD_FACTOR: u32 = 2;
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The packaged unit's `ExecStopPost=` kills the units that this file in its state directory lists.
 const LEASED_UNITS: &str = "leased-units";
@@ -305,6 +307,15 @@ impl Supervisor {
     ///
     /// If the app does not serve now, giving up early would help nobody.
     pub(crate) fn trial_timeout(&self) -> Duration {
+        self.trial_timeout_by(1)
+    }
+
+    /// Like [`Self::trial_timeout`], for a host that may never have run the app.
+    pub(crate) fn cold_trial_timeout(&self) -> Duration {
+        self.trial_timeout_by(COLD_FACTOR)
+    }
+
+    fn trial_timeout_by(&self, slowdown: u32) -> Duration {
         let start_timeout = self.context.start_timeout();
         if !self.is_running() {
             return start_timeout;
@@ -313,7 +324,9 @@ impl Supervisor {
             .all()
             .filter_map(|service| service.start_duration())
             .max();
-        let expected = slowest.map_or(start_timeout, |took| expected_start(took, start_timeout));
+        let expected = slowest.map_or(start_timeout, |took| {
+            expected_start(took * slowdown, start_timeout)
+        });
         self.context.trial_timeout().unwrap_or(expected)
     }
 

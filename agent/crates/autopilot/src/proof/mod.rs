@@ -342,7 +342,7 @@ impl Proofs {
             host,
             pages,
             missing_files,
-            trial_timeout: Some(self.parts.supervisor.trial_timeout()),
+            trial_timeout: Some(self.parts.supervisor.cold_trial_timeout()),
             survey_time,
         })
     }
