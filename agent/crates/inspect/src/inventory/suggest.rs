@@ -60,12 +60,21 @@ pub fn of_directory(directory: &Path, roots: &BTreeSet<PathBuf>) -> Option<(Path
     for path in directory.ancestors() {
         if let Some(why) = of_name(file_name(path)).filter(|_| !roots.contains(path)) {
             return Some((path.to_owned(), why));
-        } else if names::means_uploads(file_name(path)) || roots.contains(path) {
+        } else if names::means_uploads(file_name(path)) && !is_template_of_dependency(path)
+            || roots.contains(path)
+        {
             return None;
         }
     }
     let is_lasting = LASTING_TREES.iter().any(|it| directory.starts_with(it));
     (names::is_system(directory) && !is_lasting).then(|| (directory.to_owned(), Harmless::Runtime))
+}
+
+/// A library names the templates of its upload form after uploads too.
+fn is_template_of_dependency(directory: &Path) -> bool {
+    let mut above = directory.ancestors().map(file_name);
+    above.any(|name| name == "templates")
+        && above.any(|name| of_name(name) == Some(Harmless::Dependencies))
 }
 
 fn of_name(name: &str) -> Option<Harmless> {
@@ -158,6 +167,12 @@ mod tests {
             ("/usr/lib/shop/notes.json", None),
             ("/var/lib/nginx/body/1", Some(Harmless::Runtime)),
             ("/opt/vendor/shop/scans/a", None),
+            ("/srv/env/site-packages/cms/uploads/a", None),
+            ("/srv/shop/templates/uploads/a", None),
+            (
+                "/srv/env/site-packages/cms/templates/multiple_upload/form.html",
+                Some(Harmless::Dependencies),
+            ),
             ("/opt/vendor/shop/vendor/a", Some(Harmless::Dependencies)),
         ] {
             let suggested = of_file(file.as_ref(), &roots).map(|(_, why)| why);

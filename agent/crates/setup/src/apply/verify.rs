@@ -121,10 +121,11 @@ pub(crate) fn service(
                     fact,
                     cause,
                     evidence,
+                    next,
                     ..
                 }),
                 _,
-            ) => format!("{fact}; {cause}; {evidence}"),
+            ) => format!("{fact}; {cause}; {evidence}. To correct it: {next}"),
             (Some(status), None, _) if !status.ready => {
                 fine_at = Instant::now();
                 activity(status)
