@@ -40,4 +40,11 @@ impl ReconnectingSession {
         *self.session.lock().await = Some(session.clone());
         work(session).await
     }
+
+    /// Logs out. MariaDB logs a warning about each connection that is only dropped.
+    pub(crate) async fn close(self) {
+        if let Some(session) = self.session.into_inner() {
+            session.close().await;
+        }
+    }
 }

@@ -322,14 +322,15 @@ impl Reconciler {
         // The queries must not delay the failover itself, or use the connection that a handover needs.
         self.primary.until(|view| view.own.role == Role::Open).await;
         loop {
-            match server
-                .connection()
+            let connection = server.connection();
+            match connection
                 .with(|session| async move { session.warnings().await })
                 .await
             {
                 Ok(warnings) => self.primary.update(|view| view.local.warnings = warnings),
                 Err(error) => debug!(%error, "cannot examine the database"),
             }
+            connection.close().await;
             sleep(WARNINGS_INTERVAL).await;
         }
     }

@@ -66,7 +66,8 @@ def _planned(
 
 
 FAULTS = {
-    "none": Fault(host.undisturbed, Uses.EVERYTHING, STAYS, 12),
+    # It outlasts the interval of the writer's checks of the database.
+    "none": Fault(host.undisturbed, Uses.EVERYTHING, STAYS, 32),
     "health-fails": Fault(app.health_fails, Uses.HEALTH, MAY_MOVE),
     # It outlasts two of the agent's `start_timeout`.
     "health-fails-long": Fault(app.health_fails, Uses.EVERYTHING, MAY_MOVE, 265),
