@@ -23,6 +23,8 @@ from harness.stores import FencedRows, ManagedServer  # noqa: E402
 from harness.support import BINARIES, SCRIPTS, parallel, run  # noqa: E402
 
 ENGINES = os.environ["DATABASE_ENGINES"].split(",")
+# Their tests take minutes each. They run first, so that no worker is idle at the end.
+SLOW_FOLDERS = {"passthrough", "public", "together", "twin"}
 TIME_ZONES = ("+00:00", "+08:00", "-03:30")
 
 
@@ -63,6 +65,7 @@ def pytest_collection_modifyitems(items):
         engine = item.callspec.params.get("engine") if hasattr(item, "callspec") else None
         group = engine if engine in engines.SERVERS else item.path.stem
         item.add_marker(pytest.mark.xdist_group(group))
+    items.sort(key=lambda item: item.path.parent.name not in SLOW_FOLDERS)
 
 
 @pytest.hookimpl(wrapper=True)
