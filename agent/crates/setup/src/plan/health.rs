@@ -47,7 +47,12 @@ pub(super) fn decide_host(
     };
     let front = observed.app.front.as_ref();
     let needs_name = front.is_some_and(|it| it.needs_name);
-    if !needs_name && is_accepted(client) {
+    let unnamed = if needs_name {
+        Reception::Rejected
+    } else {
+        reception(client)
+    };
+    if unnamed == Reception::Works {
         return false;
     }
     let mut names = front.map(|it| it.names.clone()).unwrap_or_default();
@@ -60,7 +65,7 @@ pub(super) fn decide_host(
                 .chain(crate::id::host_name()),
         );
     }
-    try_names(plan, client, &names)
+    try_names(plan, client, &names, unnamed)
 }
 
 /// Like [`decide_host`], with the names to try.
@@ -70,29 +75,51 @@ pub(super) fn decide_host_by(
     client: &mut Client,
     names: Vec<String>,
 ) {
-    if !request.has("app.probe_host") && !is_accepted(client) {
-        try_names(plan, client, &names);
-    }
-}
-
-/// Django responds to an unknown name with 400, Rails with 403, and nginx may close the connection.
-fn is_accepted(client: &Client) -> bool {
-    client
-        .get("/")
-        .is_ok_and(|it| !matches!(it.status.as_u16(), 400 | 403 | 421))
-}
-
-fn try_names(plan: &mut Plan, client: &mut Client, names: &[String]) -> bool {
-    for name in names.iter().take(2 * NAMES_MAX) {
-        client.set_host(Some(name));
-        if is_accepted(client) {
-            plan.set("app", "probe_host", name);
-            plan.found("host", name, "the app is reached only by name");
-            return true;
+    if !request.has("app.probe_host") {
+        let unnamed = reception(client);
+        if unnamed != Reception::Works {
+            try_names(plan, client, &names, unnamed);
         }
     }
-    client.set_host(None);
-    false
+}
+
+/// What the app makes of a `Host` header, from worst to best.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Reception {
+    /// Django responds to an unknown name with 400, Rails with 403, and nginx may close the connection.
+    Rejected,
+    /// An app that chooses its settings by the name finds none. It may also fail under every name.
+    Fails,
+    Works,
+}
+
+fn reception(client: &Client) -> Reception {
+    match client.get("/").map(|it| it.status.as_u16()) {
+        Err(_) | Ok(400 | 403 | 421) => Reception::Rejected,
+        Ok(500..) => Reception::Fails,
+        Ok(_) => Reception::Works,
+    }
+}
+
+/// Chooses the first of the best names, if that does better than `best`, the reception without a name.
+fn try_names(plan: &mut Plan, client: &mut Client, names: &[String], mut best: Reception) -> bool {
+    let mut chosen = None;
+    for name in names.iter().take(2 * NAMES_MAX) {
+        if best == Reception::Works {
+            break;
+        }
+        client.set_host(Some(name));
+        let reception = reception(client);
+        if reception > best {
+            (best, chosen) = (reception, Some(name.as_str()));
+        }
+    }
+    client.set_host(chosen);
+    if let Some(name) = chosen {
+        plan.set("app", "probe_host", name);
+        plan.found("host", name, "the app is reached only by name");
+    }
+    chosen.is_some()
 }
 
 /// The URL of a health check of the service that the app calls at `address`.
@@ -153,7 +180,7 @@ pub(super) fn decide(
         let what = format!("no health check of the app is known: GET / returns {status}");
         return Err(refuse(
             what,
-            "repair the app, or give a path with --app-health",
+            "repair the app, give its host name with --set app.probe_host=NAME, or give a path with --app-health",
         ));
     }
     if matches!(status.as_u16(), 400 | 421) {
