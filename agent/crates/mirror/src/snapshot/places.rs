@@ -35,6 +35,33 @@ const SETTINGS: &[&str] = &[
     "smtpd.conf",
     "uwsgi",
 ];
+/// How the names of those directories in `/etc` begin that are no app's own, although it may read a file there.
+const SHARED_SETTINGS: &[&str] = &[
+    "alternatives",
+    "apparmor",
+    "apt",
+    "conf.d",
+    "containers",
+    "credstore",
+    "dbconfig-common",
+    "default",
+    "docker",
+    "environment",
+    "init",
+    "letsencrypt",
+    "logrotate",
+    "my.cnf",
+    "mysql",
+    "opt",
+    "pki",
+    "postgresql",
+    "profile",
+    "redis",
+    "security",
+    "ssl",
+    "sysconfig",
+    "valkey",
+];
 /// `sendmail` only queues a message, which one of these must deliver.
 pub const MAIL_RELAYS: [&str; 4] = [
     "exim4.service",
@@ -99,6 +126,13 @@ impl Scope {
             .chain(&settings.process.environment_file)
         {
             finder.add_project(path)?;
+        }
+        // A path that cannot be resolved has been reported above.
+        let configuration = installation.configuration.iter();
+        for real in configuration.flat_map(|path| paths::canonicalize(path, Intent::Write)) {
+            if let Some(directory) = settings_directory_of(&real) {
+                finder.add(directory)?;
+            }
         }
         for path in SETTINGS
             .iter()
@@ -427,6 +461,15 @@ pub(super) fn project_of(path: &Path) -> &Path {
         .take_while(|above| !is_shared(above))
         .last()
         .unwrap_or(path)
+}
+
+/// The app's own directory in `/etc` around one of its settings files. It may read any other file there, now or later.
+pub(super) fn settings_directory_of(file: &Path) -> Option<&Path> {
+    let mut above = file.ancestors().skip(1);
+    let directory = above.find(|it| it.parent() == Some(Path::new("/etc")))?;
+    let name = names::file_name(directory);
+    let is_shared = SHARED_SETTINGS.iter().any(|start| name.starts_with(start));
+    (!is_shared && !is_hosts(directory)).then_some(directory)
 }
 
 fn links_on_the_way(path: &Path) -> Result<Vec<PathBuf>> {

@@ -271,6 +271,23 @@ fn frequent_snapshots_do_not_displace_those_of_earlier_days() {
 }
 
 #[test]
+fn an_apps_own_directory_of_settings_is_copied_whole() {
+    for (file, directory) in [
+        ("/etc/shop/sites/default.php", Some("/etc/shop")),
+        ("/etc/shop/shop.ini", Some("/etc/shop")),
+        ("/etc/shop.env", None),
+        ("/etc/default/shop", None),
+        ("/etc/mysql/my.cnf", None),
+        ("/etc/postgresql-common/pg_service.conf", None),
+        ("/etc/systemd/system/shop.service.d/env.conf", None),
+        ("/srv/shop/etc/shop/shop.ini", None),
+    ] {
+        let found = places::settings_directory_of(file.as_ref());
+        assert_eq!(found, directory.map(Path::new), "{file}");
+    }
+}
+
+#[test]
 fn the_scope_has_whole_projects_and_nothing_of_the_host() {
     for (path, project) in [
         ("/srv/shop/current/web", "/srv/shop"),
