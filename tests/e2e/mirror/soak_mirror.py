@@ -10,6 +10,7 @@ from mirror.servers import (
     findings,
     get,
     install_shop,
+    install_shop_with_servers,
     setup,
     wait_equal,
     wait_settled,
@@ -89,6 +90,24 @@ def test_neither_a_power_cut_nor_a_broken_release_spoils_a_standby(cluster):
     holds(lambda: first.sh("grep broken /srv/shop/current/shop.py"), 2)
     first.sh("basic-agent mirror --rollback --yes; test -e /srv/shop/many")
     wait_equal(cluster, TREES)
+
+
+def test_a_repair_follows_the_writer_once_the_site_has_failed_there_too(hosts):
+    first, second = cluster = hosts(2)
+    install_shop_with_servers(first)
+    flags = "--app-health /orders --set app.start_timeout=10s"
+    set_up(second, setup(second, set_up(first, setup(first, flags))))
+    wait_settled(cluster)
+
+    first.sh("""runuser -u postgres -- psql -c "alter role shop password 'new'" """)
+    wait_writer([second], "shop")
+    first.sh("sed -i s/:pw@/:mistyped@/ /etc/shop.env")
+    wait(second.sh, "grep :mistyped@ /etc/shop.env")
+    holds(lambda: first.sh("! systemctl is-active shop"), 25)
+    first.sh("sed -i s/:mistyped@/:new@/ /etc/shop.env")
+    wait(lambda: get(first, "/orders") == "42")
+    wait_equal(cluster, TREES)
+    wait_settled(cluster)
 
 
 def test_a_standby_whose_link_is_cut_during_a_copy_keeps_the_previous_snapshot(cluster):

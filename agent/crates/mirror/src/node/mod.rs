@@ -2,6 +2,7 @@
 //!
 //! Only the node that runs the app makes snapshots (`publish`). It names the newest in its `report`, and each standby
 //! fetches that (`transfer`) and has its `helper` install it (`follow`). `requests` has what operators and other nodes ask for.
+//! `withheld` has the one case in which a snapshot travels while the site fails.
 
 mod backups;
 #[cfg_attr(not(target_os = "linux"), path = "unwatched.rs")]
@@ -12,6 +13,7 @@ mod publish;
 mod report;
 mod requests;
 mod transfer;
+mod withheld;
 
 use std::fmt;
 use std::path::Path;
@@ -105,6 +107,7 @@ impl Mirror {
             self.keep_watching_shared_files(),
             self.start_relays(),
             self.keep_equal(),
+            self.keep_fetching_withheld(),
             self.keep_notice()
         );
     }

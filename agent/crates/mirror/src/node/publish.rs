@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::snapshot::{Blob, Head, Index, Scope, State};
 
 /// How long the health checks get to notice that a change has broken the site.
-const OBSERVATION: Duration = Duration::from_secs(8);
+pub(super) const OBSERVATION: Duration = Duration::from_secs(8);
 const FAILURES: [ConditionKind; 4] = [
     ConditionKind::AppFailedHere,
     ConditionKind::AppCannotStart,
@@ -30,6 +30,13 @@ pub(super) struct Capture {
     changes: u64,
 }
 
+/// Whether the site must work with the files that are published.
+#[derive(PartialEq)]
+pub(super) enum Proof {
+    Required,
+    Waived,
+}
+
 impl Mirror {
     pub(super) async fn publish_observed(self: &Arc<Self>) -> Result<()> {
         self.require_working_site()?;
@@ -42,7 +49,7 @@ impl Mirror {
             }
         }
         let _turn = self.turn.lock().await;
-        self.publish(capture).await
+        self.publish(capture, Proof::Required).await
     }
 
     /// Publishes what is outstanding, unless the site fails or a deployment runs. Returns the host's snapshot.
@@ -50,7 +57,7 @@ impl Mirror {
         let _turn = self.turn.lock().await;
         let publishing = async {
             self.require_working_site()?;
-            self.publish(self.capture().await?).await
+            self.publish(self.capture().await?, Proof::Required).await
         };
         match publishing.await {
             Ok(()) => Ok(self.own.borrow().head.clone()),
@@ -147,7 +154,7 @@ impl Mirror {
     }
 
     /// The caller holds the turn.
-    async fn publish(self: &Arc<Self>, capture: Capture) -> Result<()> {
+    pub(super) async fn publish(self: &Arc<Self>, capture: Capture, proof: Proof) -> Result<()> {
         let state = self.state().await?;
         let current = state.current();
         // Only an operator knows which of several hosts has the right files.
@@ -162,8 +169,9 @@ impl Mirror {
             return Err(Error::Deploying);
         } else if current != capture.state.current() || self.role() == Role::Standby {
             return Ok(());
+        } else if proof == Proof::Required {
+            self.require_working_site()?;
         }
-        self.require_working_site()?;
         if current.is_none_or(|head| {
             head.index != capture.index
                 || head.node != self.node()

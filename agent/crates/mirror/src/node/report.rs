@@ -80,6 +80,16 @@ pub(super) fn newer<'a>(
         .max_by_key(|(node, head)| (head.time, reports[*node].role != Role::Writer))
 }
 
+/// The former writer whose files have changed since it made the snapshot that `node`, the writer, has.
+pub(super) fn holder_of_withheld(reports: &Reports, node: &str) -> Option<String> {
+    let own = reports.get(node).filter(|own| own.role == Role::Writer)?;
+    let head = own.head.as_ref()?;
+    let author = reports.get(&head.node)?;
+    let latest = author.head.as_ref().filter(|it| it.includes(head))?;
+    let has_more = author.is_outstanding || latest != head;
+    (author.role == Role::FormerWriter && has_more).then(|| head.node.clone())
+}
+
 pub(super) fn condition(reports: &Reports, node: &str) -> Option<NodeCondition> {
     let own = reports.get(node)?;
     if own.is_mixed {
@@ -234,6 +244,30 @@ mod tests {
         assert_eq!(newer(&all, Some(&first)).unwrap().0, "n2");
         assert_eq!(newer(&all, Some(&second)), None);
         assert_eq!(newer(&all, Some(&after(Some(&first), "n3"))), None);
+    }
+
+    #[test]
+    fn withheld_changes_are_those_of_the_last_writer_on_which_the_site_has_worked() {
+        let before = after(None, "n2");
+        let first = after(Some(&before), "n2");
+        let holder = |head: &Head, role, is_outstanding| {
+            let mut all = reports(&[Some(head), None, Some(head)]);
+            let former = Report {
+                role,
+                is_outstanding,
+                head: Some(first.clone()),
+                ..Report::default()
+            };
+            all.insert("n2".to_owned(), Arc::new(former));
+            assert_eq!(holder_of_withheld(&all, "n3"), None);
+            holder_of_withheld(&all, "n1")
+        };
+        assert_eq!(holder(&first, Role::FormerWriter, true).unwrap(), "n2");
+        assert_eq!(holder(&first, Role::FormerWriter, false), None);
+        assert_eq!(holder(&before, Role::FormerWriter, false).unwrap(), "n2");
+        assert_eq!(holder(&first, Role::Standby, true), None);
+        let worked_here = after(Some(&first), "n1");
+        assert_eq!(holder(&worked_here, Role::FormerWriter, true), None);
     }
 
     #[test]

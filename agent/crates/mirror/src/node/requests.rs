@@ -25,6 +25,7 @@ use crate::error::{Error, Result};
 use crate::snapshot::{Blob, Head, Index, Listing};
 
 pub(super) const FINISH: &str = "mirror.finish.1";
+pub(super) const RELEASE: &str = "mirror.release.1";
 const FLUSH: &str = "mirror.flush.1";
 const HISTORY: &str = "mirror.history.1";
 const PROPOSE: &str = "mirror.propose.1";
@@ -32,7 +33,7 @@ const PROPOSE_EARLIER: &str = "mirror.propose-earlier.1";
 const COMPARE: &str = "mirror.compare.1";
 const ADOPT: &str = "mirror.adopt.1";
 const BLUEPRINT: &str = "mirror.blueprint.1";
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the nodes may take to hear of a writer, as just after the mirror was turned on.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -137,6 +138,7 @@ impl Mirror {
 
     pub(super) fn serve_requests(self: &Arc<Self>) {
         self.handle(FINISH, |this, ()| async move { this.publish_now().await });
+        self.handle(RELEASE, |this, ()| this.release_withheld());
         self.handle(FLUSH, Self::send_outstanding);
         self.handle(HISTORY, |this, ()| async move {
             Ok(this.state().await?.history)
