@@ -4,7 +4,6 @@ An example that is added to one of these pages fails the test until a step runs 
 gives the reason.
 """
 
-import shutil
 import threading
 from contextlib import ExitStack, closing
 from http.server import ThreadingHTTPServer
@@ -12,13 +11,12 @@ from http.server import ThreadingHTTPServer
 import pytest
 
 from apps import django_shop
-from harness.nodes import AGENT
 from harness.servers.authority import Authority
 from harness.servers.bucket import Bucket
 from harness.servers.providers import Hetzner
 from harness.servers.receivers import Receiver
 from harness.steps.idle import check_idle_minute
-from harness.support import SCRIPTS, run
+from harness.steps.packages import pack
 from manual import first_day, later
 from manual.team import Team
 
@@ -81,29 +79,6 @@ NOT_RUN = {
 }
 
 
-def pack(directory):
-    """Two versions of a Debian package with the real one's files, and the binary under test.
-
-    The real one is made by cargo-deb, which takes minutes to compile.
-    """
-    tree = directory / "package"
-    shutil.copytree(
-        run(SCRIPTS / "package", "--binary", AGENT, "--stage").split()[-1], tree / "usr"
-    )
-    shutil.copytree(SCRIPTS / "deploy/debian", tree / "DEBIAN")
-    run("chmod", "-R", "755", tree / "DEBIAN")
-    (directory / "packages").mkdir()
-    for version in 1, 2:
-        (tree / "DEBIAN/control").write_text(
-            f"Package: basic-agent\nVersion: {version}\nArchitecture: all\n"
-            "Maintainer: Basic Agent contributors\nDescription: the binary under test\n"
-        )
-        run(
-            "dpkg-deb", "-Znone", "--build", tree, directory / f"packages/basic-agent_{version}.deb"
-        )
-    shutil.rmtree(tree)
-
-
 class Mocks(ExitStack):
     """A provider's API and a chat robot. The agent's programs use plain HTTP only on loopback."""
 
@@ -134,7 +109,7 @@ def mocks():
 
 @pytest.fixture
 def mounts(directory):
-    pack(directory)
+    pack(directory / "packages", 1, 2)
     return django_shop.publish(directory) | {"/mnt/packages": directory / "packages"}
 
 

@@ -1,4 +1,4 @@
-"""The CPU time of an idle agent as users run it: `scripts/bench idle`.
+"""The CPU time and memory of an idle agent as users run it: `scripts/bench idle`.
 
 Three hosts with systemd are set up with `--detect --service`, beside PostgreSQL, Redis, uploads, a
 worker and a crontab line. With RELEASED_AGENT, that binary forms the cluster and is measured first,
@@ -9,6 +9,7 @@ time, and one of them also has PostgreSQL.
 """
 
 import os
+import re
 import shutil
 import time
 from contextlib import suppress
@@ -42,6 +43,11 @@ def cpu_seconds(host):
     return {name: ticks / os.sysconf("SC_CLK_TCK") for name, ticks in used.items()}
 
 
+def resident_mib(host):
+    status = host.sh("cat /proc/$(systemctl show --value -p MainPID basic-agent)/status")
+    return int(re.search(r"VmRSS:\s+(\d+)", status)[1]) / 1024
+
+
 def measure(stack, label):
     hosts = stack.roles()
     time.sleep(SETTLING_SECONDS)
@@ -50,7 +56,8 @@ def measure(stack, label):
     for host, then in zip(hosts, before, strict=True):
         now = cpu_seconds(host)
         shares = [f"{name} {100 * (now[name] - then[name]) / SECONDS:.2f} %" for name in now]
-        print(f"\n{label}, {'writer' if host is hosts[0] else 'standby'}: {', '.join(shares)}")
+        role = "writer" if host is hosts[0] else "standby"
+        print(f"\n{label}, {role}: {', '.join(shares)}, {resident_mib(host):.0f} MiB resident")
 
 
 def test_idle(engine, directory):

@@ -1,6 +1,7 @@
 """A live site that the last release has clustered. Run by `scripts/soak lifecycle`, as root.
 
-RELEASED_AGENT names the binary of the release cab6fb7e.
+RELEASED_AGENT names the binary of the release cab6fb7e. AGENT_DEB may name the package from
+`scripts/package`, which is then installed in place of the binary under test.
 """
 
 import itertools
@@ -10,9 +11,10 @@ from contextlib import contextmanager
 import pytest
 
 from apps.applications import Client
-from harness.steps.systemd import PROXY, SHOP, init, set_up
-from harness.support import REPOSITORY, repeating, run, wait
-from public.journey import assert_same_everywhere, observe, upgrade
+from harness.steps.packages import pack, pack_release
+from harness.steps.systemd import PROXY, SHOP, detect, init, set_up
+from harness.support import repeating, wait
+from public.journey import PASSTHROUGH, PROXIED, assert_same_everywhere, observe
 from public.sites import (
     DEPLOY,
     MOUNTS,
@@ -20,6 +22,7 @@ from public.sites import (
     join,
     live_site,
     orders,
+    place_order,
     wait_settled,
     web_files,
     writer_of,
@@ -28,47 +31,68 @@ from public.sites import (
 
 @pytest.fixture
 def mounts(directory):
-    unit = directory / "released.service"
-    source = "cab6fb7e:scripts/deploy/basic-agent.service"
-    unit.write_text(run("git", "-C", REPOSITORY, "show", source))
-    return MOUNTS | {"/mnt/released": os.environ["RELEASED_AGENT"], "/mnt/released.service": unit}
+    pack_release(directory, "0.1.0-1", "cab6fb7e", os.environ["RELEASED_AGENT"])
+    if not (current := os.environ.get("AGENT_DEB")):
+        pack(directory, "0.2.0-1")
+        current = directory / "basic-agent_0.2.0-1.deb"
+    released = directory / "basic-agent_0.1.0-1.deb"
+    return MOUNTS | {"/mnt/released.deb": released, "/mnt/current.deb": current}
 
 
-def install_unit(machine, file):
-    machine.sh(f"""install -m 644 {file} /usr/lib/systemd/system/basic-agent.service
-        systemctl daemon-reload""")
+def apt_install(machine, package):
+    machine.sh(f"DEBIAN_FRONTEND=noninteractive apt-get -qq install /mnt/{package}.deb")
 
 
-def test_a_released_cluster_is_upgraded_gets_the_ports_and_is_uninstalled(boot, directory):
-    site, placed, numbers = Nginx(), {"before"}, itertools.count()
+def upgrade_under_writes(machines, send):
+    """Upgrades the first host last. `send` places an order through another node, and must not fail.
+
+    Returns the orders.
+    """
+    first, second, third = machines
+    placed, numbers = set(), itertools.count()
 
     @contextmanager
     def ordering(machine):
-        """No order through this node's proxy may fail."""
-
         def order():
             name = f"order{next(numbers)}"
-            Client(machine, PROXY).send("POST", f"/orders/{name}", 201)
+            send(machine, name)
             placed.add(name)
 
         with repeating(order):
             yield
 
+    for machine, other in (third, second), (second, third), (first, second):
+        assert "0.1.0" in machine.sh("basic-agent --version")
+        with ordering(other):
+            apt_install(machine, "current")
+            machine.sh("systemctl restart basic-agent")
+            wait(machine.sh, "curl -f 127.0.0.1:9401/readyz")
+        assert "0.1.0" not in machine.sh("basic-agent --version")
+    print(f"upgrade: {len(placed)} orders, none failed")
+    return placed
+
+
+def uninstall(machines):
+    first, second, third = machines
+    first.sh(f"basic-agent handover {first.name}")
+    for machine in third, second, first:
+        print(machine.sh("basic-agent uninstall --yes 2>&1"))
+
+
+def test_a_released_cluster_is_upgraded_gets_the_ports_and_is_uninstalled(boot, directory):
+    def send(machine, name):
+        Client(machine, PROXY).send("POST", f"/orders/{name}", 201)
+
+    site = Nginx()
     with live_site(boot, directory, site, 3) as (internet, machines):
         first, second, third = machines
         files, facts = web_files(first), observe(site, internet)
         for machine in machines:
-            machine.sh("install /mnt/released /usr/bin/basic-agent")
-            install_unit(machine, "/mnt/released.service")
+            apt_install(machine, "released")
         set_up(first, init(first, SHOP))
         for machine in second, third:
             join(machine, first)
-
-        for machine, other in (third, second), (second, third), (first, second):
-            with ordering(other):
-                install_unit(machine, "/mnt/deploy/basic-agent.service")
-                upgrade(machine)
-                wait(machine.sh, "curl -f 127.0.0.1:9401/readyz")
+        placed = {"before"} | upgrade_under_writes(machines, send)
 
         print(first.sh(f"basic-agent configure {DEPLOY} 2>&1"))
         # The next command is for the writer, and only the first host has the site's files.
@@ -84,9 +108,49 @@ def test_a_released_cluster_is_upgraded_gets_the_ports_and_is_uninstalled(boot, 
         assert_same_everywhere(site, internet, machines, facts)
         assert orders(internet) == placed
 
-        first.sh(f"basic-agent handover {first.name}")
-        for machine in third, second, first:
-            print(machine.sh("basic-agent uninstall --yes 2>&1"))
+        uninstall(machines)
+        assert web_files(first) == files, web_files(first) ^ files
+        assert wait(observe, site, internet) == facts
+        assert orders(internet) == placed
+
+
+def test_a_released_cluster_is_upgraded_and_moves_to_passthrough_and_the_mirror(boot, directory):
+    site = Nginx()
+    with live_site(boot, directory, site, 3) as (internet, machines):
+        first, second, third = machines
+        files, facts = web_files(first), observe(site, internet)
+        for machine in machines:
+            apt_install(machine, "released")
+        set_up(first, detect(first, "init", PROXIED))
+        for machine in second, third:
+            join(machine, first)
+        wait_settled(machines)
+        placed = {"before"} | upgrade_under_writes(
+            machines, lambda machine, name: place_order(internet, name, machine)
+        )
+
+        wait(first.sh, f"basic-agent handover {first.name}")
+        wait_settled(machines)
+        with internet.visiting("the move to passthrough", may_fail=True):
+            print(first.sh(f"basic-agent configure {PASSTHROUGH} --yes 2>&1"))
+        wait(first.sh, f"basic-agent handover {first.name}")
+        wait_settled(machines)
+        assert web_files(first) == files, web_files(first) ^ files
+        with internet.visiting("the move to the mirror"):
+            print(first.sh("basic-agent configure --mirror --yes 2>&1"))
+            wait(first.sh, f"basic-agent handover {first.name}")
+            wait_settled(machines)
+
+        first.sh("echo v2 >/srv/shop/VERSION")
+        with internet.visiting("a handover"):
+            first.sh(f"basic-agent handover {second.name}")
+        assert writer_of(machines) is second
+        assert "v2" in internet.get("/")
+        assert_same_everywhere(site, internet, machines, facts)
+        assert orders(internet) == placed
+
+        uninstall(machines)
+        first.sh("DEBIAN_FRONTEND=noninteractive apt-get -qq purge basic-agent")
         assert web_files(first) == files, web_files(first) ^ files
         assert wait(observe, site, internet) == facts
         assert orders(internet) == placed
