@@ -247,6 +247,15 @@ def test_a_rejected_host_name_is_no_sign_of_health(host):
     assert app["probe_host"] == "shop.example.org" and "probe_statuses" not in app
 
 
+def test_an_app_that_fails_without_its_name_is_probed_by_name(host):
+    host.shop.start("", "status = 200 if self.headers['Host'] == 'shop.example.org' else 503")
+    assert_refused(host, "503", "app.probe_host", command=("init", NO_DATABASE))
+    host.shop.install("website/")
+    (host.shop.home / "website/settings.py").write_text("ALLOWED_HOSTS = ['shop.example.org']")
+    host.shop.detect("init", NO_DATABASE)
+    assert host.shop.settings()["app"]["probe_host"] == "shop.example.org"
+
+
 def test_a_service_that_the_app_calls_is_named_and_its_files_are_covered(host, directory):
     home, port, service = directory / "resumes", free_ports(), Process(directory / "resumes.log")
     (home / "uploads").mkdir(parents=True)
