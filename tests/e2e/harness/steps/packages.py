@@ -1,4 +1,4 @@
-"""Debian packages of the agent. The real one is made by cargo-deb, which takes minutes to compile."""
+"""Debian packages of the agent. The real one needs cargo-deb, which takes minutes to compile."""
 
 import shutil
 from pathlib import Path
