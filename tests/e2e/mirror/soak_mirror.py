@@ -92,22 +92,27 @@ def test_neither_a_power_cut_nor_a_broken_release_spoils_a_standby(cluster):
     wait_equal(cluster, TREES)
 
 
-def test_a_repair_follows_the_writer_once_the_site_has_failed_there_too(hosts):
-    first, second = cluster = hosts(2)
+@pytest.mark.parametrize("symptom", ["same", "exit"])
+def test_a_repair_follows_the_writer_once_the_site_has_failed_there_too(hosts, symptom):
+    first, *others = cluster = hosts(2 if symptom == "same" else 3)
     install_shop_with_servers(first)
-    flags = "--app-health /orders --set app.start_timeout=10s"
-    set_up(second, setup(second, set_up(first, setup(first, flags))))
+    if symptom == "exit":
+        connect = 'subprocess.check_call(["psql", os.environ["DATABASE_URL"], "-c", ""])'
+        first.sh(f"sed -i '1a {connect}' /srv/shop/current/shop.py; systemctl restart shop")
+        wait(get, first, "/")
+    token = set_up(first, setup(first, "--app-health /orders --set app.start_timeout=10s"))
+    for host in others:
+        set_up(host, setup(host, token))
     wait_settled(cluster)
 
     first.sh("""runuser -u postgres -- psql -c "alter role shop password 'new'" """)
-    wait_writer([second], "shop")
+    wait(first.sh, "! systemctl is-active shop")
     first.sh("sed -i s/:pw@/:mistyped@/ /etc/shop.env")
-    wait(second.sh, "grep :mistyped@ /etc/shop.env")
-    holds(lambda: first.sh("! systemctl is-active shop"), 25)
+    wait(lambda: any(":mistyped@" in host.sh("cat /etc/shop.env") for host in others))
     first.sh("sed -i s/:mistyped@/:new@/ /etc/shop.env")
     wait(lambda: get(first, "/orders") == "42")
     wait_equal(cluster, TREES)
-    wait_settled(cluster)
+    assert not findings(first, "mirror-diverged")
 
 
 def test_a_standby_whose_link_is_cut_during_a_copy_keeps_the_previous_snapshot(cluster):

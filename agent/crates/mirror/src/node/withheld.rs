@@ -1,12 +1,12 @@
 //! Brings a former writer's withheld changes to the new writer, once the site has failed there too.
 //!
-//! A writer publishes nothing while its site fails, so that a broken release spoils no standby. If the site fails in the
-//! same way without those changes, they were not the cause. They may be the repair, as a database's new password is.
+//! A writer publishes nothing while its site fails, so that a broken release spoils no standby. If the site also fails
+//! without those changes, they were not the cause. They may be the repair, as a database's new password is.
 
 use std::sync::Arc;
 
-use basic_agent_api_types::candidacy::ConditionKind;
-use tokio::time::{sleep, timeout};
+use basic_agent_api_types::candidacy::{ConditionKind, Duty, NodeCondition, Rank, candidacy};
+use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::Mirror;
@@ -20,11 +20,10 @@ use crate::snapshot::Head;
 impl Mirror {
     pub(super) async fn keep_fetching_withheld(self: &Arc<Self>) {
         loop {
-            self.until_holder(|holder| holder.is_some()).await;
+            self.await_holder().await;
             // A failure that passes must not bring a broken release here.
-            let ended = timeout(OBSERVATION, self.until_holder(|holder| holder.is_none()));
-            if ended.await.is_err()
-                && let Some(node) = self.holder()
+            sleep(OBSERVATION).await;
+            if let Some(node) = self.holder()
                 && let Err(error) = self.fetch_withheld(&node).await
             {
                 warn!(%error, node, "the former writer's last changes have not repaired the site");
@@ -66,20 +65,65 @@ impl Mirror {
 
     /// The node to ask now.
     fn holder(&self) -> Option<String> {
-        let has = |kind| self.parts.conditions.has(kind);
-        let fails_alike = has(ConditionKind::SharedSymptom) && has(ConditionKind::AppFailing);
-        fails_alike
-            .then(|| report::holder_of_withheld(&self.reports.all(), self.node()))
-            .flatten()
+        let conditions = &self.parts.conditions;
+        let reports = self.reports.all();
+        let holder = report::holder_of_withheld(&reports, self.node())?;
+        let others = reports.keys().filter(|node| *node != self.node());
+        let others = Vec::from_iter(others.map(|node| conditions.of_node(node)));
+        fails_everywhere(&conditions.own(), &others).then_some(holder)
     }
 
-    async fn until_holder(&self, holds: impl Fn(Option<String>) -> bool) {
-        let mut conditions = self.parts.conditions.changes();
+    async fn await_holder(&self) {
+        let mut own = self.parts.conditions.changes();
+        let mut peers = self.parts.conditions.peer_changes();
         loop {
             tokio::select! {
-                () = self.until(|| holds(self.holder())) => return,
-                _ = conditions.changed() => {}
+                () = self.until(|| self.holder().is_some()) => return,
+                _ = own.changed() => {}
+                _ = peers.changed() => {}
             }
+        }
+    }
+}
+
+/// Whether the writer's app fails, and no move to another node is to come. `own` are the writer's conditions. No IO.
+fn fails_everywhere(own: &[NodeCondition], others: &[Vec<NodeCondition>]) -> bool {
+    let has = |kind| own.iter().any(|condition| condition.kind == kind);
+    let is_excused = own.iter().any(|condition| condition.kind.excuses_host());
+    let has_successor = others
+        .iter()
+        .any(|other| candidacy(other, Duty::Site).rank > Rank::LastResort);
+    has(ConditionKind::AppFailing)
+        && (has(ConditionKind::SharedSymptom) || !is_excused && !has_successor)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ConditionKind::*;
+    use super::*;
+
+    #[test]
+    fn changes_stay_withheld_while_the_site_may_still_work_without_them() {
+        let of = |kinds: &[ConditionKind]| {
+            Vec::from_iter(kinds.iter().map(|kind| NodeCondition::new(*kind, "")))
+        };
+        let cases: [(&[ConditionKind], &[ConditionKind], bool); 8] = [
+            (&[AppFailing, SharedSymptom], &[], true),
+            (&[AppFailing], &[AppCannotStart], true),
+            (&[AppFailing], &[Unreachable], true),
+            (&[AppFailing], &[], false),
+            (&[AppFailing], &[HostDiffers], false),
+            (&[AppWaiting, SharedSymptom], &[AppCannotStart], false),
+            (&[AppFailing, LockWait], &[AppCannotStart], false),
+            (&[AppFailing, OnlyCheckFails], &[AppCannotStart], false),
+        ];
+        for (own, third, expected) in cases {
+            let others = [of(&[AppFailedHere]), of(third)];
+            assert_eq!(
+                fails_everywhere(&of(own), &others),
+                expected,
+                "{own:?}, {third:?}"
+            );
         }
     }
 }
