@@ -110,7 +110,7 @@ def test_a_repair_follows_the_writer_once_the_site_has_failed_there_too(hosts, s
     first.sh("sed -i s/:pw@/:mistyped@/ /etc/shop.env")
     wait(lambda: any(":mistyped@" in host.sh("cat /etc/shop.env") for host in others))
     first.sh("sed -i s/:mistyped@/:new@/ /etc/shop.env")
-    wait(lambda: get(first, "/orders") == "42")
+    wait(lambda: get(first, ":9402/orders") == "42")
     wait_equal(cluster, TREES)
     assert not findings(first, "mirror-diverged")
 

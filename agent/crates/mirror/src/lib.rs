@@ -73,6 +73,10 @@ pub trait Deployments: Send + Sync {
     /// The id of the newest deployment, whatever its outcome.
     fn last_id(&self) -> std::io::Result<Option<String>>;
 
+    /// Whether the app or a checked service has yet to pass its first check here. No condition says so once it responds
+    /// with errors, because visitors then get those.
+    fn is_app_starting(&self) -> bool;
+
     /// Takes this host's files for those that the last update has left, so that they do not count as changed by hand.
     fn accept_files(&self) -> BoxFuture<'_, ()>;
 

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use basic_agent_api_types::autopilot::Phase;
 use basic_agent_mirror::Error;
 use futures_util::future::BoxFuture;
 
@@ -18,6 +19,11 @@ impl basic_agent_mirror::Deployments for Deployments {
     fn last_id(&self) -> io::Result<Option<String>> {
         let history = self.list().map_err(io::Error::other)?.items;
         Ok(history.into_iter().map(|deployment| deployment.id).max())
+    }
+
+    fn is_app_starting(&self) -> bool {
+        let mut services = self.parts.apps.supervisor().all();
+        services.any(|service| service.is_checked() && service.phase() == Phase::Starting)
     }
 
     fn accept_files(&self) -> BoxFuture<'_, ()> {

@@ -208,7 +208,9 @@ impl Mirror {
     pub(super) fn require_working_site(&self) -> Result<()> {
         let has = |kind| self.parts.conditions.has(kind);
         let is_unproven = self.role() == Role::Writer
-            && (has(ConditionKind::AppWaiting) || has(ConditionKind::AppUnchecked));
+            && (has(ConditionKind::AppWaiting)
+                || has(ConditionKind::AppUnchecked)
+                || self.parts.deployments.is_app_starting());
         if is_unproven
             || FAILURES.into_iter().any(has)
             || has(ConditionKind::AppFailing) && !has(ConditionKind::OnlyCheckFails)
