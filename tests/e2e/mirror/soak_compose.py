@@ -66,8 +66,15 @@ def test_a_project_and_its_built_image_survive_their_host(directory):
         assert wait_writer(hosts) is first
         call(first, PROXY, "/b", "")
 
+        first.compose("""exec -T db psql -U shop -c "alter role shop password 'new'" """)
+        first.sh("sed -i '/DATABASE_URL\\|POSTGRES_/s/${PASSWORD}/new/' shop/compose.yaml")
+        first.compose("up -d")
+        for host in others:
+            assert "CREATE TABLE" in wait(host.compose, "exec -T db pg_dump -U shop shop")
+        wait(call, first, PROXY, "/c", "")
+
         first.destroy()
-        assert_stored(others[0], PROXY, ["a", "b"])
+        assert_stored(others[0], PROXY, ["a", "b", "c"])
         assert call(others[1], PROXY, "/").json() == "v2"
 
 

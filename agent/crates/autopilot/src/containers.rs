@@ -315,6 +315,14 @@ impl Containers {
             let Ok(container) = self.compose.container_of(name).await else {
                 continue;
             };
+            if server.kind != server::Kind::Redis
+                && project
+                    .service(name)?
+                    .has_new_password(&container.config.env)
+            {
+                findings.extend(self.renew_password(name).await?);
+                continue;
+            }
             let fact =
                 format!("the server {name} on {node} does not run as the Compose project now says");
             let finding = Finding::warning(Kind::RestartRequired, fact).subject(name);
@@ -332,6 +340,25 @@ impl Containers {
         }
         self.report.lock().images = findings;
         Ok(())
+    }
+
+    /// Replaces a database's idle container, whose variables a dump with `compose exec` logs in with. The mirror brings a
+    /// new password to a standby, where nobody runs `compose up`. Where the app runs, it would lose its connections.
+    async fn renew_password(&self, name: &str) -> io::Result<Option<Finding>> {
+        if !self
+            .supervisor
+            .containers()
+            .any(|(_, it)| it.is_kept_running())
+        {
+            return self.compose.start_idle(&[name]).await.map(|()| None);
+        }
+        let node = &self.supervisor.context.node;
+        let fact = format!("the container {name} on {node} has another password than the project");
+        let finding = Finding::warning(Kind::RestartRequired, fact)
+            .subject(name)
+            .cause("the project has changed since the container was created, so a dump with `compose exec` may fail")
+            .next("run `compose up -d` there");
+        Ok(Some(finding))
     }
 
     fn note_failure(&self, failure: Option<String>) {

@@ -194,6 +194,18 @@ impl ServiceVolume {
 }
 
 impl Service {
+    /// Whether it gives a password that is not among a container's `variables`, each of which is `NAME=VALUE`.
+    #[doc(hidden)]
+    pub fn has_new_password(&self, variables: &[String]) -> bool {
+        let passwords = self
+            .environment
+            .iter()
+            .filter(|(name, _)| name.contains("PASSWORD"));
+        passwords
+            .filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?)))
+            .any(|variable| !variables.contains(&variable))
+    }
+
     /// Whether Compose would pull or build its image although the host has it.
     pub(crate) fn replaces_its_image(&self) -> bool {
         !matches!(
@@ -242,6 +254,16 @@ impl Service {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_container_with_an_old_password_is_recognised() {
+        let text = r#"{"name": "shop", "services": {"db": {"image": "postgres", "environment":
+            {"POSTGRES_PASSWORD": "a$$b", "OTHER_PASSWORD": null, "TZ": "UTC"}}}}"#;
+        let project = Project::parse(text).unwrap();
+        let db = project.service("db").unwrap();
+        assert!(!db.has_new_password(&["POSTGRES_PASSWORD=a$b".to_owned()]));
+        assert!(db.has_new_password(&["POSTGRES_PASSWORD=old".to_owned()]));
+    }
 
     #[test]
     fn the_output_of_compose_config_is_read() {
