@@ -71,7 +71,9 @@ def test_a_server_becomes_a_cluster_and_comes_back(engine, directory):
         second.write("/run/prerm", (SCRIPTS / "deploy/debian/prerm").read_text())
         assert "basic-agent uninstall" in second.sh("! sh /run/prerm remove 2>&1")
         summary = first.sh("script -qec 'basic-agent status' /dev/null")
-        assert len(summary.splitlines()) <= 12 and "gossip" not in summary, summary
+        # Two nodes rightly ask for a witness, in findings with a paragraph each.
+        rest = [it for it in summary.replace("\r", "").split("\n\n") if "(redundancy)" not in it]
+        assert len("\n".join(rest).splitlines()) <= 12 and "gossip" not in summary, summary
         assert "gossip" in first.sh("basic-agent status")
 
         print(second.agent("uninstall --yes").expect())
