@@ -22,7 +22,7 @@ use crate::host::real::RealHost;
 use crate::host::{Enablement, Host};
 use crate::journal::Transaction;
 use crate::reach::Contact;
-use crate::steps::{Stage, Step, Task};
+use crate::steps::{MaskedUnit, Stage, Step, Task};
 use crate::systemd::service::CONFIG;
 use crate::{Operator, block_on, shown};
 
@@ -137,6 +137,7 @@ impl Reproduced {
             .iter()
             .filter(|name| name.ends_with(".service") && *name != "postgresql.service")
             .filter(|name| !basic_agent_mirror::snapshot::MAIL_RELAYS.contains(&name.as_str()))
+            .filter(|name| !MaskedUnit::drop_in_of(name).exists())
         {
             let unit = RealHost::default().unit(name)?;
             if unit.is_loaded && !unit.is_running && unit.enablement == Enablement::Disabled {
