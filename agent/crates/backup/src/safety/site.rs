@@ -13,7 +13,7 @@ pub(super) enum Visitors {
 /// With `writer`, only that node's app serves.
 pub(super) fn judge(nodes: &[NodeCandidacy], writer: Option<&str>) -> Visitors {
     use ConditionKind::{
-        AppWaiting, OnlyCheckFails, PageDiverted, PagesFail, Starting, Unreachable,
+        AppWaiting, OnlyCheckFails, PageDiverted, PagesFail, SharedSymptom, Starting, Unreachable,
     };
     let has = |node: &NodeCandidacy, kinds: &[ConditionKind]| {
         kinds.iter().any(|kind| node.condition(*kind).is_some())
@@ -27,7 +27,7 @@ pub(super) fn judge(nodes: &[NodeCandidacy], writer: Option<&str>) -> Visitors {
             .iter()
             .any(|condition| condition.kind.makes_unhealthy());
         (is_healthy || has(node, &[OnlyCheckFails]))
-            && !has(node, &[PagesFail, PageDiverted, AppWaiting])
+            && !has(node, &[PagesFail, PageDiverted, AppWaiting, SharedSymptom])
     };
     let failure = |node: &NodeCandidacy| {
         let failure = node.condition(PagesFail)?;
@@ -82,6 +82,14 @@ mod tests {
         assert_eq!(judge(&nodes, None), Visitors::Served);
         assert_eq!(judge(&nodes, Some("n1")), down);
         assert_eq!(judge(&nodes[..2], None), down);
+    }
+
+    #[test]
+    fn a_start_that_fails_as_on_the_previous_writer_shows_no_pages() {
+        assert_eq!(
+            judge(&[node("n1", &[SharedSymptom])], None),
+            Visitors::Unknown
+        );
     }
 
     #[test]
