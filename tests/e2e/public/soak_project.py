@@ -141,3 +141,23 @@ def test_the_project_keeps_its_addresses(directory):
             set_up(first, detect(first, "init"))
             assert "basic-agent" in first.sh("ss -Hltnp sport = :443")
             assert observe(internet) == certificate
+
+
+def test_the_front_responds_while_a_broken_release_keeps_exiting(directory):
+    make_files("caddy")
+    with docker_hosts(directory, SHOP.images) as boot:
+        [host] = boot(1)
+        with Internet(directory, host) as internet:
+            build_front(host)
+            install(host, internet)
+            plain = caddyfile(internet, "web:8080", "/etc/caddy/root.pem")
+            host.write("shop/caddy/Caddyfile", plain)
+            host.compose("up -d")
+            wait(place_order, internet, "before")
+            set_up(host, detect(host, "init", "--public=passthrough --set app.start_timeout=10m"))
+            wait(internet.get, "/")
+
+            host.write("shop/app/shop.py", "broken")
+            host.compose("up -d --force-recreate --no-deps web")
+            wait(lambda: "restarting it reason=" in host.sh("journalctl -u basic-agent -o cat"))
+            wait(lambda: internet.request("/")[0] == 502)

@@ -452,7 +452,7 @@ impl Service {
         let may_release = self.state.borrow().life.starting_since().is_some()
             && self.is_app()
             && self.is_on_writer()
-            && self.context.has_web_server();
+            && (self.context.has_web_server() || self.is_front());
         let has_changed = self.state.send_if_modified(|state| {
             let before = state.life.phase();
             state.life.tick(now, limit);
