@@ -76,6 +76,8 @@ const COMPOSE_PROGRAMS: [&str; 3] = [
     "/usr/local/lib/docker/cli-plugins",
 ];
 const LINKS_MAX: usize = 8;
+/// How many levels of a packaged app's tree are searched for links.
+const PACKAGE_DEPTH: usize = 3;
 
 struct Finder {
     scope: Scope,
@@ -286,6 +288,11 @@ impl Finder {
 
     /// Adds the whole project around a path. It holds what no setting names, such as a virtual environment.
     fn add_project(&mut self, path: &Path) -> Result<()> {
+        if path.starts_with("/usr/share") && path.components().count() > 3 && path.is_dir() {
+            for target in linked_from_package(path, PACKAGE_DEPTH)? {
+                self.add(&target)?;
+            }
+        }
         if path.parent().is_none()
             || names::is_system(path) && !path.starts_with("/etc") && !path.is_file()
             || !path.exists()
@@ -410,12 +417,38 @@ fn ignored_code(settings: &Settings) -> Vec<PathBuf> {
             && !is_dismissed(path)
             && !names::is_lock(path)
             && path.to_str().is_some()
-            && !matches!(
-                names::file_name(path),
-                "cache" | "log" | "logs" | "temp" | "tmp"
-            )
+            && !is_scratch(path)
     });
     found
+}
+
+fn is_scratch(path: &Path) -> bool {
+    matches!(
+        names::file_name(path),
+        "cache" | "log" | "logs" | "temp" | "tmp"
+    )
+}
+
+/// Where a packaged app keeps what its administrator changes, such as plugins. Debian's packages link from their tree in
+/// `/usr/share` to directories in `/var/lib`.
+pub(super) fn linked_from_package(directory: &Path, depth: usize) -> Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in directory.read_dir().map_err(about(directory))? {
+        let entry = entry.map_err(about(directory))?;
+        let path = entry.path();
+        let kind = entry.file_type().map_err(about(&path))?;
+        if kind.is_dir() && depth > 1 {
+            found.extend(linked_from_package(&path, depth - 1)?);
+        } else if kind.is_symlink() {
+            let target = normalized(&directory.join(path.read_link().map_err(about(&path))?));
+            let is_apps = target.starts_with("/var/lib")
+                && !names::is_shared(&target)
+                && !names::is_system(&target)
+                && !is_hosts(&target);
+            found.extend((is_apps && !is_scratch(&target)).then_some(target));
+        }
+    }
+    Ok(found)
 }
 
 /// A unit's file and its drop-ins, with those of its timer, its socket and its template, and the settings named after it.

@@ -271,6 +271,23 @@ fn frequent_snapshots_do_not_displace_those_of_earlier_days() {
 }
 
 #[test]
+fn the_plugins_that_a_package_links_to_are_found() {
+    let package = tempfile::tempdir().unwrap();
+    std::fs::create_dir(package.path().join("lib")).unwrap();
+    for (link, target) in [
+        ("lib/plugins", "/var/lib/wiki/lib/plugins"),
+        ("lib/jquery", "/usr/share/javascript/jquery"),
+        ("cache", "/var/lib/wiki/cache"),
+        ("messages", "/var/log/wiki"),
+        ("everything", "/var/lib"),
+    ] {
+        std::os::unix::fs::symlink(target, package.path().join(link)).unwrap();
+    }
+    let found = places::linked_from_package(package.path(), 3).unwrap();
+    assert_eq!(found, [Path::new("/var/lib/wiki/lib/plugins")]);
+}
+
+#[test]
 fn an_apps_own_directory_of_settings_is_copied_whole() {
     for (file, directory) in [
         ("/etc/shop/sites/default.php", Some("/etc/shop")),
