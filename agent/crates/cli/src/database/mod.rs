@@ -38,7 +38,7 @@ use basic_agent_wiring::primary;
 pub(super) struct Database {
     #[command(subcommand)]
     action: Action,
-    /// The server of [databases.NAME] to act on, in place of that of [database].
+    /// The server of `[databases.NAME]` to act on, in place of that of `[database]`.
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// The reason for a change, for the audit log.
