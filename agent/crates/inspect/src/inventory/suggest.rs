@@ -54,7 +54,7 @@ pub(crate) fn of_file(file: &Path, roots: &BTreeSet<PathBuf>) -> Option<(PathBuf
     by_directory.or(by_name.map(|why| (file.to_owned(), why)))
 }
 
-/// Like [`of_file`], for all files in a directory. The nearest name that suggests anything decides: `cache/uploads` holds
+/// Like `of_file`, for all files in a directory. The nearest name that suggests anything decides: `cache/uploads` holds
 /// uploads, and `uploads/cache` a cache.
 pub fn of_directory(directory: &Path, roots: &BTreeSet<PathBuf>) -> Option<(PathBuf, Harmless)> {
     for path in directory.ancestors() {
