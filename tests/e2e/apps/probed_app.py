@@ -2,8 +2,8 @@
 
 Files there switch its faults on: `check-fails` and `check-hangs` affect only `/health`, `broken`
 fails every request, `maintenance` does so with `Retry-After`, `installer` redirects every request,
-and `moved` only the front page. `start-hangs` keeps the port closed. Each new session adds a line
-to `sessions`.
+and `moved` only the front page. `target-fails` fails the page that they redirect to. `start-hangs`
+keeps the port closed. Each new session adds a line to `sessions`.
 """
 
 import sys
@@ -13,6 +13,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 WORKERS = threading.Semaphore(4)
+TARGET = "/install?step=1"
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -25,7 +26,7 @@ class Handler(BaseHTTPRequestHandler):
                 self.send_header("Set-Cookie", "session=1; Path=/")
             if Path("maintenance").exists():
                 self.send_header("Retry-After", "60")
-            self.send_header("Location", "/install")
+            self.send_header("Location", TARGET)
             self.send_header("Content-Length", "0")
             self.end_headers()
 
@@ -35,7 +36,7 @@ class Handler(BaseHTTPRequestHandler):
             time.sleep(0.05)
         if Path("installer").exists() or self.path == "/" and Path("moved").exists():
             return 302
-        if Path("maintenance").exists():
+        if Path("maintenance").exists() or self.path == TARGET and Path("target-fails").exists():
             return 503
         return 503 if Path("broken").exists() or is_check and Path("check-fails").exists() else 200
 

@@ -8,7 +8,8 @@ import pytest
 
 from harness.support import APPS, cluster_findings, repeating, request, wait, wait_no_findings
 
-FILES = "sessions check-fails check-hangs broken maintenance installer moved start-hangs"
+FILES = """sessions check-fails check-hangs broken maintenance installer moved target-fails
+    start-hangs"""
 
 
 @pytest.fixture
@@ -22,7 +23,7 @@ def site(agents):
         node.start()
         wait(lambda node=node: node.get("/readyz").expect(200))
     wait(lambda: len(record(agents[0])["failover"]["standbys"]) == len(agents) - 1)
-    wait(lambda: request(agents[0].proxy, "/").expect(200).node == agents[0].name)
+    wait(lambda: request(agents[0].proxy, "/page").expect(200).node == agents[0].name)
     return agents
 
 
@@ -119,6 +120,20 @@ def test_an_outage_lasts_until_the_app_has_started(site):
     wait(lambda: bool(re.match(r"the app on n\d is ", safety()["outage"])))
     switch(site, "start-hangs", False)
     wait(lambda: safety()["site"] == "serving")
+
+
+@pytest.fixture
+def always_moved(agents):
+    switch(agents, "moved", True)
+
+
+def test_a_page_that_fails_behind_the_usual_redirect_is_an_outage(always_moved, site):
+    first = site[0]
+    wait(knows_front_page, first)
+    switch(site, "target-fails", True)
+    wait(lambda: first.cli("status", code=None).startswith("site: OUTAGE"))
+    switch(site, "target-fails", False)
+    wait_no_findings(first.api)
 
 
 def test_a_writer_that_shows_its_installer_is_replaced(site):

@@ -78,6 +78,9 @@ pub trait Deployments: Send + Sync {
     /// with errors, because visitors then get those.
     fn is_app_starting(&self) -> bool;
 
+    /// Requests the app's front page now, and returns whether that fails.
+    fn front_page_fails(&self) -> BoxFuture<'_, bool>;
+
     /// Takes this host's files for those that the last update has left, so that they do not count as changed by hand.
     fn accept_files(&self) -> BoxFuture<'_, ()>;
 

@@ -26,6 +26,10 @@ impl basic_agent_mirror::Deployments for Deployments {
         services.any(|service| service.is_checked() && service.phase() == Phase::Starting)
     }
 
+    fn front_page_fails(&self) -> BoxFuture<'_, bool> {
+        Box::pin(self.parts.apps.supervisor().app().fails_page())
+    }
+
     fn accept_files(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.by_hand.record())
     }

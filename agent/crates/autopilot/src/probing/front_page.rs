@@ -71,6 +71,13 @@ impl PageKind {
     }
 }
 
+/// The query of a redirect's target with its `?`, or nothing. The page may fail without it.
+pub(crate) fn redirect_query(head: &Head) -> &str {
+    let location = header(head, LOCATION).unwrap_or_default();
+    let url = location.split_once('#').map_or(location, |(url, _)| url);
+    url.find('?').map_or("", |start| &url[start..])
+}
+
 /// Whether a web server may have sent the page from a file, as for a single-page app. It then shows nothing about the app.
 pub(crate) fn is_file(head: &Head) -> bool {
     let has = |name: HeaderName| head.headers().contains_key(name);
@@ -125,6 +132,17 @@ mod tests {
 
     fn redirect(path: &str) -> PageKind {
         PageKind::Redirect(path.to_owned())
+    }
+
+    #[test]
+    fn a_redirect_keeps_its_query_and_loses_its_fragment() {
+        for (location, query) in [
+            ("/login?next=/a?b#top", "?next=/a?b"),
+            ("/app#/list?page=2", ""),
+            ("/login", ""),
+        ] {
+            assert_eq!(redirect_query(&head(302, &[("location", location)])), query);
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use tracing::{debug, info};
 
 use super::Service;
-use crate::probing::front_page::{Comparison, Judgement, PageKind, is_file};
+use crate::probing::front_page::{Comparison, Judgement, PageKind, is_file, redirect_query};
 use crate::probing::{Fault, Head, Prober, may_be_cached, uncached};
 
 /// The usual [`PageKind`], by a hash of the settings that lead to the page.
@@ -102,6 +102,15 @@ impl Service {
             Some(Outcome::Inconclusive) => None,
             _ => Some(false),
         }
+    }
+
+    /// Whether a request for the front page fails now. One that is merely slow does not.
+    pub(crate) async fn fails_page(&self) -> bool {
+        self.is_supervised()
+            && matches!(
+                self.next_visit(WITNESS_TIMEOUT).await,
+                Some(Outcome::Failed(_))
+            )
     }
 
     /// Fails if the front page redirects to where it should not. With `is_fresh`, it is requested for this check.
@@ -303,6 +312,8 @@ impl Service {
                     }
                     Judgement::Diverted(_) => self.store_kind(&request, PageKind::Varying).await,
                     Judgement::Learn(kind) if !is_needed => {
+                        // A redirect to a page that has never worked shows nothing about the healthy site.
+                        request.follow(head.clone(), prober).await?;
                         // A redirect may depend on the session, and every node has its own.
                         let stranger = request.get(&request.probe, &mut Prober::default()).await?;
                         let agreed = PageKind::of(&stranger, &request.host, "/")
@@ -314,10 +325,15 @@ impl Service {
                     _ => {}
                 }
             }
-            if is_needed {
-                request.trace_to_app(head, prober).await
-            } else {
-                Ok(Outcome::Inconclusive)
+            // A web server's own redirect succeeds even while the app is broken.
+            match request.follow(head, prober).await? {
+                Some((probe, page)) if is_needed && !is_file(&page) => {
+                    if may_be_cached(&page) {
+                        request.get(&uncached(&probe), prober).await?;
+                    }
+                    Ok(Outcome::Served)
+                }
+                _ => Ok(Outcome::Inconclusive),
             }
         };
         let visited = timeout(REQUEST_TIMEOUT, visiting).await;
@@ -380,26 +396,28 @@ impl Request {
         }
     }
 
-    /// Follows the redirects from `head` as a visitor does, and makes sure that the page is neither a file nor cached.
-    async fn trace_to_app(&self, mut head: Head, prober: &mut Prober) -> Result<Outcome, Fault> {
+    /// Follows the redirects from `head` within the site, as a visitor does. Returns the page at their end, if there is
+    /// one, with the request for it.
+    async fn follow(
+        &self,
+        mut head: Head,
+        prober: &mut Prober,
+    ) -> Result<Option<(ProbeConfig, Head)>, Fault> {
         let mut probe = self.probe.clone();
         for _ in 0..=REDIRECTS_MAX {
             match PageKind::of(&head, &self.host, probe.path.path()) {
-                Some(PageKind::Page) if !is_file(&head) => {
-                    if may_be_cached(&head) {
-                        self.get(&uncached(&probe), prober).await?;
-                    }
-                    return Ok(Outcome::Served);
-                }
+                Some(PageKind::Page) => return Ok(Some((probe, head))),
                 Some(PageKind::Redirect(path)) => {
-                    let Ok(path) = path.parse() else { break };
+                    let Ok(path) = format!("{path}{}", redirect_query(&head)).parse() else {
+                        break;
+                    };
                     probe.path = path;
                     head = self.get(&probe, prober).await?;
                 }
                 _ => break,
             }
         }
-        Ok(Outcome::Inconclusive)
+        Ok(None)
     }
 }
 

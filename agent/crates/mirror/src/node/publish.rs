@@ -47,6 +47,10 @@ impl Mirror {
                 () = sleep(OBSERVATION) => {}
                 () = self.until(|| self.role() != Role::Writer) => return Ok(()),
             }
+            // A health check may pass while the pages fail, and the regular request for those may be minutes away.
+            if self.parts.deployments.front_page_fails().await {
+                return Err(Error::SiteFails);
+            }
         }
         let _turn = self.turn.lock().await;
         self.publish(capture, Proof::Required).await
