@@ -115,6 +115,66 @@ def test_a_repair_follows_the_writer_once_the_site_has_failed_there_too(hosts, s
     assert not findings(first, "mirror-diverged")
 
 
+def test_a_broken_release_behind_the_web_servers_redirect_is_reported_and_not_copied(hosts):
+    first, second = cluster = hosts(2)
+    install_shop_with_servers(first)
+    first.sh("""sed -i '/location/i location = / { return 302 /orders; }' \\
+        /etc/nginx/sites-available/default; systemctl reload nginx""")
+    set_up(second, setup(second, set_up(first, setup(first, "--app-health /"))))
+    wait_settled(cluster)
+    wait(first.sh, "journalctl -u basic-agent | grep 'front page usually responds'")
+
+    first.sh("sed -i s/:pw@/:mistyped@/ /etc/shop.env; systemctl restart shop")
+    wait(lambda: "OUTAGE" in second.sh("basic-agent status || true"))
+    holds(lambda: ":pw@" in second.sh("cat /etc/shop.env"), 15)
+    first.sh("sed -i s/:mistyped@/:pw@/ /etc/shop.env; systemctl restart shop")
+    wait_settled(cluster)
+
+
+def fail_over_from_a_new_password(cluster, password):
+    """Gives it only to the first host's settings. Returns the writer that works without it."""
+    first, *others = cluster
+    install_shop_with_servers(first)
+    token = set_up(first, setup(first, "--app-health /orders --set app.start_timeout=10s"))
+    for host in others:
+        set_up(host, setup(host, token))
+    wait_settled(cluster)
+    first.sh(f"sed -i s/:pw@/:{password}@/ /etc/shop.env; systemctl restart shop")
+    writer = wait_writer(others, "shop")
+    wait(lambda: "shop.env (changed)" in findings(first, "mirror-diverged"))
+    return writer
+
+
+def set_password(writer, password):
+    writer.sh(f"""runuser -u postgres -- psql -c "alter role shop password '{password}'" """)
+
+
+@pytest.mark.parametrize("pause", ["none", "until-proven"])
+def test_a_password_may_reach_the_settings_before_the_database(hosts, pause):
+    first, *others = cluster = hosts(3)
+    writer = fail_over_from_a_new_password(cluster, "new")
+    # After 30 s, a failure is the new writer's own, so the role moves once more.
+    holds(lambda: get(first, ":9402/orders") == "42", 1 if pause == "none" else 35)
+    set_password(writer, "new")
+    wait(lambda: any(":new@" in host.sh("cat /etc/shop.env") for host in others))
+    wait(lambda: get(first, ":9402/orders") == "42")
+    wait_equal(cluster, TREES)
+    wait(lambda: not findings(first, "mirror-diverged"))
+
+
+def test_one_rollback_takes_back_a_withheld_change_that_was_no_repair(hosts):
+    first, *others = cluster = hosts(3)
+    writer = fail_over_from_a_new_password(cluster, "mistyped")
+    set_password(writer, "other")
+    wait(lambda: ":mistyped@" in writer.sh("cat /etc/shop.env"))
+    [standby] = [host for host in others if host is not writer]
+    holds(lambda: ":pw@" in standby.sh("cat /etc/shop.env"), 5)
+    set_password(writer, "pw")
+    first.sh("basic-agent mirror --rollback --yes")
+    assert all(":pw@" in host.sh("cat /etc/shop.env") for host in cluster)
+    wait(lambda: get(first, ":9402/orders") == "42")
+
+
 def test_a_standby_whose_link_is_cut_during_a_copy_keeps_the_previous_snapshot(cluster):
     first, second, third = cluster
     before = files(second, TREES)

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::report::{self, Role};
-use super::{Mirror, Source, helper, requests, transfer};
+use super::{Mirror, Source, helper, requests, transfer, withheld};
 use crate::error::{Error, Result};
 use crate::snapshot::{self, Blob, Head, Index, Listing};
 
@@ -37,6 +37,7 @@ impl Mirror {
         self.update(|own| {
             own.role = Role::Writer;
             own.own_changes = Listing::default();
+            own.withheld_until = None;
             own.failure = None;
         });
         Tenure(self.clone())
@@ -85,6 +86,7 @@ impl Mirror {
         self.update(|own| {
             if own.role == Role::FormerWriter {
                 own.role = Role::Standby;
+                own.withheld_until = own.is_outstanding.then(withheld::deadline);
                 own.is_outstanding = false;
             }
         });
@@ -109,6 +111,7 @@ impl Mirror {
         self.update(|own| {
             if own.role == Role::Standby && (awaits_rollout || own.head.as_ref() == Some(head)) {
                 own.awaits_rollout = awaits_rollout;
+                own.withheld_until.take_if(|_| changes.count == 0);
                 own.own_changes = changes;
             }
         });

@@ -27,6 +27,8 @@ pub(super) struct Report {
     pub(super) is_outstanding: bool,
     /// How a standby's files differ from `head`.
     pub(super) own_changes: Listing,
+    /// Until when `own_changes` count as withheld, in milliseconds since 1970. It was the writer when they began.
+    pub(super) withheld_until: Option<u64>,
     /// The directories with its own files that a snapshot has replaced.
     pub(super) conflicts: Vec<PathBuf>,
     /// What the writer's snapshots leave out.
@@ -88,6 +90,15 @@ pub(super) fn holder_of_withheld(reports: &Reports, node: &str) -> Option<String
     let latest = author.head.as_ref().filter(|it| it.includes(head))?;
     let has_more = author.is_outstanding || latest != head;
     (author.role == Role::FormerWriter && has_more).then(|| head.node.clone())
+}
+
+/// The standby that has lately been the writer, and still has the changes that it did not publish then.
+pub(super) fn standby_with_withheld(reports: &Reports, now: u64) -> Option<String> {
+    reports
+        .iter()
+        .filter(|(_, it)| it.role == Role::Standby && it.withheld_until > Some(now))
+        .max_by_key(|(_, it)| it.withheld_until)
+        .map(|(node, _)| node.clone())
 }
 
 pub(super) fn condition(reports: &Reports, node: &str) -> Option<NodeCondition> {
@@ -268,6 +279,25 @@ mod tests {
         assert_eq!(holder(&first, Role::Standby, true), None);
         let worked_here = after(Some(&first), "n1");
         assert_eq!(holder(&worked_here, Role::FormerWriter, true), None);
+    }
+
+    #[test]
+    fn a_standbys_changes_count_as_withheld_only_for_a_time() {
+        let report = |role, withheld_until| {
+            Arc::new(Report {
+                role,
+                withheld_until,
+                ..Report::default()
+            })
+        };
+        let all = Reports::from([
+            ("n1".to_owned(), report(Role::Writer, Some(30))),
+            ("n2".to_owned(), report(Role::Standby, Some(20))),
+            ("n3".to_owned(), report(Role::Standby, Some(10))),
+            ("n4".to_owned(), report(Role::Standby, None)),
+        ]);
+        assert_eq!(standby_with_withheld(&all, 5).unwrap(), "n2");
+        assert_eq!(standby_with_withheld(&all, 20), None);
     }
 
     #[test]

@@ -223,9 +223,11 @@ impl Mirror {
 
     async fn first_different(self: &Arc<Self>, history: Vec<Head>) -> Result<Option<Head>> {
         // A change that breaks the site moves the writer, and stays on the former one without having been published.
+        // If the writer has fetched that change since, it is the current snapshot.
+        let author = history.first().map(|head| &head.node);
         let has_unpublished = !self.runs_on_all()
-            && self.reports.all().values().any(|report| {
-                report.own_changes.count > 0
+            && self.reports.all().iter().any(|(node, report)| {
+                report.own_changes.count > 0 && author != Some(node)
                     || report.role == Role::FormerWriter && report.is_outstanding
             });
         for head in Head::without_rejected(&history) {

@@ -2,10 +2,13 @@
 //!
 //! A writer publishes nothing while its site fails, so that a broken release spoils no standby. If the site also fails
 //! without those changes, they were not the cause. They may be the repair, as a database's new password is.
+//! The site may also work without them for a while, as when the settings get that password before the database does.
 
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::candidacy::{ConditionKind, Duty, NodeCondition, Rank, candidacy};
+use basic_agent_api_types::millis;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -16,6 +19,14 @@ use super::requests::{FLUSH_TIMEOUT, RELEASE};
 use crate::RETRY_INTERVAL;
 use crate::error::{Error, Result};
 use crate::snapshot::Head;
+
+/// How long the site may work on the new writer before its next failure no longer counts as the second half of a change.
+const GRACE_PERIOD: Duration = Duration::from_secs(30 * 60);
+
+/// The end of a grace period that begins now.
+pub(super) fn deadline() -> u64 {
+    millis(SystemTime::now() + GRACE_PERIOD)
+}
 
 impl Mirror {
     pub(super) async fn keep_fetching_withheld(self: &Arc<Self>) {
@@ -37,7 +48,14 @@ impl Mirror {
     /// The former writer's side: makes a snapshot although the site has never worked with it. No standby follows that.
     pub(super) async fn release_withheld(self: Arc<Self>) -> Result<Option<Head>> {
         let _turn = self.turn.lock().await;
-        if self.role() != Role::FormerWriter {
+        if self.own.borrow().withheld_until.is_some() {
+            // A standby's own snapshot stays the writer's, so that no later writer takes this one for the newest.
+            let capture = self.capture().await?;
+            return match capture.state.pending {
+                Some(_) => Err(Error::NoSnapshot),
+                None => self.next_head(&capture.state, capture.index).map(Some),
+            };
+        } else if self.role() != Role::FormerWriter {
             return Ok(None);
         }
         self.publish(self.capture().await?, Proof::Waived).await?;
@@ -50,8 +68,8 @@ impl Mirror {
         self.fetch(node, head.index).await?;
         let _turn = self.turn.lock().await;
         let own = self.own.borrow().head.clone();
-        if self.role() != Role::Writer || own.is_none_or(|own| own == head || !head.includes(&own))
-        {
+        let is_new = own.is_some_and(|own| own.index != head.index && head.includes(&own));
+        if self.role() != Role::Writer || !is_new {
             return Ok(());
         } else if self.deployment()? != head.deployment {
             return Err(Error::Deploying);
@@ -67,7 +85,9 @@ impl Mirror {
     fn holder(&self) -> Option<String> {
         let conditions = &self.parts.conditions;
         let reports = self.reports.all();
-        let holder = report::holder_of_withheld(&reports, self.node())?;
+        let holder = report::holder_of_withheld(&reports, self.node())
+            .or_else(|| report::standby_with_withheld(&reports, millis(SystemTime::now())))
+            .filter(|_| self.role() == Role::Writer)?;
         let others = reports.keys().filter(|node| *node != self.node());
         let others = Vec::from_iter(others.map(|node| conditions.of_node(node)));
         fails_everywhere(&conditions.own(), &others).then_some(holder)
