@@ -1,7 +1,8 @@
 //! Starts detached processes, and identifies, signals and measures them.
 //!
 //! A pid may have been reused. A [`ProcessId`] therefore includes the start time, and [`boot_id`]
-//! identifies the boot. A signal is sent only if all of them match. A zombie counts as gone.
+//! identifies the boot. A signal is sent only if all of them match. A zombie counts as gone
+//! once it has no other thread left.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -58,12 +59,7 @@ impl ProcessId {
     /// The run state; `None` once the process has exited.
     pub fn activity(self) -> Option<Activity> {
         let stat = Stat::read(self.pid)?;
-        match stat.state {
-            _ if stat.started != self.started => None,
-            'Z' | 'X' => None,
-            'T' | 't' => Some(Activity::Stopped),
-            _ => Some(Activity::Running),
-        }
+        stat.activity().filter(|_| stat.started == self.started)
     }
 
     /// Whether the process has not exited. A stopped process is alive.
@@ -154,6 +150,7 @@ pub fn boot_id() -> io::Result<String> {
 /// The fields of /proc/PID/stat that are used here.
 struct Stat {
     state: char,
+    threads: u64,
     ticks: u64,
     started: u64,
     resident_pages: u64,
@@ -162,6 +159,15 @@ struct Stat {
 impl Stat {
     fn read(pid: u32) -> Option<Self> {
         Self::parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+    }
+
+    fn activity(&self) -> Option<Activity> {
+        match self.state {
+            // The state is the first thread's. The process keeps its locks and ports until its last thread has exited.
+            'Z' | 'X' if self.threads <= 1 => None,
+            'T' | 't' => Some(Activity::Stopped),
+            _ => Some(Activity::Running),
+        }
     }
 
     /// Fields are numbered as in proc_pid_stat(5): the state is field 3.
@@ -173,6 +179,7 @@ impl Stat {
         let number = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
         Some(Self {
             state: fields.first()?.chars().next()?,
+            threads: number(20)?,
             ticks: number(14)? + number(15)?,
             started: number(22)?,
             resident_pages: number(24)?,
@@ -236,6 +243,16 @@ mod tests {
             (stat.state, stat.ticks, stat.started, stat.resident_pages),
             ('T', 42, 99, 33)
         );
+    }
+
+    #[test]
+    fn a_zombie_is_alive_until_its_last_thread_has_exited() {
+        let activity = |threads: u32| {
+            let line = format!("7 (a) Z 1 2 3 4 5 6 7 8 9 10 40 2 13 14 15 16 {threads} 0 99 0 0");
+            Stat::parse(&line).unwrap().activity()
+        };
+        assert_eq!(activity(3), Some(Activity::Running));
+        assert_eq!(activity(1), None);
     }
 
     #[test]
