@@ -1,7 +1,7 @@
 //! Collection policies: document lifetime, size limits and history retention.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::{Duration, SystemTime};
 
 use basic_tests::harness::cluster::Cluster;
 use basic_tests::harness::http::{Answer, Client};
@@ -14,6 +14,12 @@ use serde_json::{Value, json};
 use crate::support::{
     LIMIT, assert_problem, patch, put, wait_for_document, wait_for_loss, wait_for_state,
 };
+
+/// The time since 1970 in whole milliseconds, which is how the agents date a write and its expiry.
+fn clock() -> Duration {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap();
+    Duration::from_millis(now.as_millis().try_into().unwrap())
+}
 
 struct Scene {
     cluster: Cluster,
@@ -105,7 +111,7 @@ async fn documents_expire_by_the_collections_ttl_unless_a_put_overrides_it() {
     ] {
         scene.put(path, &document).await;
     }
-    let began = Instant::now();
+    let began = clock();
     for path in [
         "sessions/short",
         // A later PUT replaces the earlier PUT's TTL.
@@ -157,16 +163,16 @@ async fn documents_expire_by_the_collections_ttl_unless_a_put_overrides_it() {
         "hits/begun",
     ] {
         wait_for_end(&scene, 1, path).await;
-        let lived = began.elapsed();
+        let lived = clock() - began;
         assert!(lived >= TTL, "{path} was gone after {lived:?}");
         wait_for_end(&scene, 2, path).await;
     }
     patch(&scene.client, &scene.url("hits/begun"), &json!({"add": 1})).await;
     wait_for_end(&scene, 2, "hits/begun").await;
-    let began = Instant::now();
+    let began = clock();
     scene.put("reports/short?ttl=1s", &document).await;
     wait_for_end(&scene, 1, "reports/short").await;
-    assert!(began.elapsed() >= Duration::from_secs(1));
+    assert!(clock() - began >= Duration::from_secs(1));
     wait_for_end(&scene, 2, "reports/short").await;
     for node in 1..=2 {
         for path in [
@@ -269,7 +275,7 @@ async fn older_versions_are_trimmed_only_by_age_or_count() {
     let [note, few, draft] = &firsts[..] else {
         unreachable!("there are three collections")
     };
-    let began = Instant::now();
+    let began = clock();
     scene.put("drafts/k", &json!(3)).await;
     assert_eq!(
         scene.history("drafts/k").await,
@@ -290,7 +296,8 @@ async fn older_versions_are_trimmed_only_by_age_or_count() {
     .await
     .unwrap();
     // Measured from when version 2, the later of the two, was superseded.
-    assert!(began.elapsed() >= AGE, "{:?}", began.elapsed());
+    let kept = clock() - began;
+    assert!(kept >= AGE, "{kept:?}");
     assert_problem(&of("drafts/k", draft).await, 404);
     assert_eq!(scene.call(Method::GET, "drafts/k", "").await.json(), 3);
     assert_eq!(scene.history("notes/k").await, [json!(2), json!(1)]);
