@@ -131,14 +131,19 @@ def test_a_broken_release_behind_the_web_servers_redirect_is_reported_and_not_co
     wait_settled(cluster)
 
 
-def fail_over_from_a_new_password(cluster, password):
-    """Gives it only to the first host's settings. Returns the writer that works without it."""
+def set_up_shop_with_servers(cluster):
     first, *others = cluster
     install_shop_with_servers(first)
     token = set_up(first, setup(first, "--app-health /orders --set app.start_timeout=10s"))
     for host in others:
         set_up(host, setup(host, token))
     wait_settled(cluster)
+
+
+def fail_over_from_a_new_password(cluster, password):
+    """Gives it only to the first host's settings. Returns the writer that works without it."""
+    first, *others = cluster
+    set_up_shop_with_servers(cluster)
     first.sh(f"sed -i s/:pw@/:{password}@/ /etc/shop.env; systemctl restart shop")
     writer = wait_writer(others, "shop")
     wait(lambda: "shop.env (changed)" in findings(first, "mirror-diverged"))
@@ -160,6 +165,51 @@ def test_a_password_may_reach_the_settings_before_the_database(hosts, pause):
     wait(lambda: get(first, ":9402/orders") == "42")
     wait_equal(cluster, TREES)
     wait(lambda: not findings(first, "mirror-diverged"))
+
+
+def kill_agent(host):
+    """Its unit starts it again."""
+    host.sh("systemctl kill --kill-whom=main --signal=KILL basic-agent")
+
+
+def cut_during_fetch(writer, holder, begin):
+    """Adds 60 MB to the holder's changes, and cuts the link once the writer has a third."""
+    holder.sh("mkdir /srv/many; cd /srv/many; head -c 60M /dev/urandom | split -b1M")
+    writer.sh(f"""nft 'table inet cut {{ chain input {{ type filter hook input priority 0;
+        ip saddr {holder.address} quota over 20 mbytes counter drop; }}; }}'""")
+    holder.sh("mv /srv/many /srv/shop")
+    begin()
+    wait(lambda: "packets 0 " not in writer.sh("nft list table inet cut"))
+
+
+@pytest.mark.parametrize("killed", ["nobody", "writer", "holder"])
+def test_withheld_changes_arrive_although_their_fetch_is_interrupted(hosts, killed):
+    first, *_ = cluster = hosts(3)
+    writer = fail_over_from_a_new_password(cluster, "new")
+    cut_during_fetch(writer, first, lambda: set_password(writer, "new"))
+    if killed != "nobody":
+        kill_agent(writer if killed == "writer" else first)
+    writer.sh("nft delete table inet cut")
+    wait(lambda: get(first, ":9402/orders") == "42")
+    wait_equal(cluster, TREES)
+
+
+@pytest.mark.parametrize("moment", ["before-the-repair", "during-the-fetch"])
+def test_a_repair_follows_the_writer_after_a_restart_of_the_former_one(hosts, moment):
+    first, *others = cluster = hosts(3)
+    set_up_shop_with_servers(cluster)
+    set_password(first, "new")
+    writer = wait_writer(others, "shop")
+    repair = "sed -i s/:pw@/:new@/ /etc/shop.env"
+    if moment == "before-the-repair":
+        kill_agent(first)
+        first.sh(repair)
+    else:
+        cut_during_fetch(writer, first, lambda: first.sh(repair))
+        kill_agent(first)
+        writer.sh("nft delete table inet cut")
+    wait(lambda: get(first, ":9402/orders") == "42")
+    wait_equal(cluster, TREES)
 
 
 def test_one_rollback_takes_back_a_withheld_change_that_was_no_repair(hosts):

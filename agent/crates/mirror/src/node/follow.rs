@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::report::{self, Role};
-use super::{Mirror, Source, helper, requests, transfer, withheld};
+use super::{Mirror, Source, helper, requests, transfer};
 use crate::error::{Error, Result};
 use crate::snapshot::{self, Blob, Head, Index, Listing};
 
@@ -37,7 +37,6 @@ impl Mirror {
         self.update(|own| {
             own.role = Role::Writer;
             own.own_changes = Listing::default();
-            own.withheld_until = None;
             own.failure = None;
         });
         Tenure(self.clone())
@@ -82,11 +81,11 @@ impl Mirror {
         if self.cluster().metadata().announced != AnnouncedState::Active {
             return Err(Error::Deploying);
         }
+        self.note_withheld(wanted).await?;
         let Some(head) = wanted else { return Ok(()) };
         self.update(|own| {
             if own.role == Role::FormerWriter {
                 own.role = Role::Standby;
-                own.withheld_until = own.is_outstanding.then(withheld::deadline);
                 own.is_outstanding = false;
             }
         });
@@ -107,11 +106,13 @@ impl Mirror {
         }
         let changes = self.differences(head.index).await?;
         self.deployment()?;
+        if changes.count == 0 {
+            self.set_withheld_until(None).await?;
+        }
         let awaits_rollout = self.runs_on_all() && !self.has(head);
         self.update(|own| {
             if own.role == Role::Standby && (awaits_rollout || own.head.as_ref() == Some(head)) {
                 own.awaits_rollout = awaits_rollout;
-                own.withheld_until.take_if(|_| changes.count == 0);
                 own.own_changes = changes;
             }
         });

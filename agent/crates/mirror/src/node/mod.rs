@@ -343,6 +343,7 @@ impl Mirror {
             this.update(|own| {
                 own.head = state.current().cloned();
                 own.is_mixed = state.pending.is_some();
+                own.withheld_until = state.withheld_until;
                 own.conflicts = conflicts;
             });
             Ok(state)

@@ -27,7 +27,7 @@ pub(super) struct Report {
     pub(super) is_outstanding: bool,
     /// How a standby's files differ from `head`.
     pub(super) own_changes: Listing,
-    /// Until when `own_changes` count as withheld, in milliseconds since 1970. It was the writer when they began.
+    /// Until when a standby's changes count as withheld, in milliseconds since 1970. It was the writer when they began.
     pub(super) withheld_until: Option<u64>,
     /// The directories with its own files that a snapshot has replaced.
     pub(super) conflicts: Vec<PathBuf>,

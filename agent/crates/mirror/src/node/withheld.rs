@@ -24,7 +24,7 @@ use crate::snapshot::Head;
 const GRACE_PERIOD: Duration = Duration::from_secs(30 * 60);
 
 /// The end of a grace period that begins now.
-pub(super) fn deadline() -> u64 {
+fn deadline() -> u64 {
     millis(SystemTime::now() + GRACE_PERIOD)
 }
 
@@ -38,17 +38,52 @@ impl Mirror {
                 && let Err(error) = self.fetch_withheld(&node).await
             {
                 warn!(%error, node, "the former writer's last changes have not repaired the site");
-                if !matches!(error, Error::Restart(_)) {
+                // The site is down, and the former writer may be back or have a further edit in a moment.
+                if !matches!(error, Error::Restart(_) | Error::Peer(..)) {
                     sleep(RETRY_INTERVAL).await;
                 }
             }
         }
     }
 
+    /// Starts the grace period if this host may have changes that it did not publish as the writer. `wanted` is the
+    /// snapshot of a later writer, against which the caller goes on to compare the files.
+    pub(super) async fn note_withheld(self: &Arc<Self>, wanted: Option<&Head>) -> Result<()> {
+        let own = self.own.borrow().clone();
+        // After a restart, only the author of its snapshot tells the agent that it was the last writer that has worked.
+        let authored = own.head.filter(|head| head.node == self.node());
+        let may_have_changes = match (own.role, authored) {
+            (Role::FormerWriter, _) => wanted.is_some() && own.is_outstanding,
+            (Role::Standby, Some(head)) if !self.runs_on_all() => {
+                head.deployment == self.deployment()?
+                    && (wanted.is_some() || self.differences(head.index).await?.count > 0)
+            }
+            _ => false,
+        };
+        if may_have_changes {
+            self.set_withheld_until(Some(deadline())).await?;
+        }
+        Ok(())
+    }
+
+    /// The store keeps the deadline, so that it outlasts a restart of the agent or the host.
+    pub(super) async fn set_withheld_until(self: &Arc<Self>, until: Option<u64>) -> Result<()> {
+        if self.own.borrow().withheld_until == until {
+            return Ok(());
+        }
+        self.locked(move |this| {
+            let mut state = this.store.state()?;
+            state.withheld_until = until;
+            this.store.set_state(&state)
+        })
+        .await?;
+        self.state().await.map(drop)
+    }
+
     /// The former writer's side: makes a snapshot although the site has never worked with it. No standby follows that.
     pub(super) async fn release_withheld(self: Arc<Self>) -> Result<Option<Head>> {
         let _turn = self.turn.lock().await;
-        if self.own.borrow().withheld_until.is_some() {
+        if self.role() == Role::Standby && self.own.borrow().withheld_until.is_some() {
             // A standby's own snapshot stays the writer's, so that no later writer takes this one for the newest.
             let capture = self.capture().await?;
             return match capture.state.pending {
@@ -58,6 +93,8 @@ impl Mirror {
         } else if self.role() != Role::FormerWriter {
             return Ok(None);
         }
+        // Once the files are this host's snapshot, a restarted agent would find no changes in them.
+        self.set_withheld_until(Some(deadline())).await?;
         self.publish(self.capture().await?, Proof::Waived).await?;
         Ok(self.own.borrow().head.clone())
     }
@@ -110,9 +147,10 @@ impl Mirror {
 fn fails_everywhere(own: &[NodeCondition], others: &[Vec<NodeCondition>]) -> bool {
     let has = |kind| own.iter().any(|condition| condition.kind == kind);
     let is_excused = own.iter().any(|condition| condition.kind.excuses_host());
+    // A second choice is elected when the writer is lost, but a writer that still runs hands over only to a fit node.
     let has_successor = others
         .iter()
-        .any(|other| candidacy(other, Duty::Site).rank > Rank::LastResort);
+        .any(|other| candidacy(other, Duty::Site).rank == Rank::Fit);
     has(ConditionKind::AppFailing)
         && (has(ConditionKind::SharedSymptom) || !is_excused && !has_successor)
 }
@@ -132,7 +170,7 @@ mod tests {
             (&[AppFailing], &[AppCannotStart], true),
             (&[AppFailing], &[Unreachable], true),
             (&[AppFailing], &[], false),
-            (&[AppFailing], &[HostDiffers], false),
+            (&[AppFailing], &[HostDiffers], true),
             (&[AppWaiting, SharedSymptom], &[AppCannotStart], false),
             (&[AppFailing, LockWait], &[AppCannotStart], false),
             (&[AppFailing, OnlyCheckFails], &[AppCannotStart], false),

@@ -33,6 +33,9 @@ pub(crate) struct State {
     pub(crate) history: Vec<Head>,
     /// While this is set, the host may have a mixture of this snapshot and the previous one.
     pub(crate) pending: Option<Head>,
+    /// Until when the changes that this host made as the writer count as withheld, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) withheld_until: Option<u64>,
 }
 
 impl Head {

@@ -1,7 +1,7 @@
 //! This host's copies of the snapshots.
 //!
 //! ```text
-//! state.json        the history
+//! state.json        the history, and until when this host's own changes count as withheld
 //! objects/AB/AB…    a file's content or an index, named by its BLAKE3 hash. It is durable once it has this name
 //! incoming/…/       objects that are not durable yet
 //! stamps            the scan's cache

@@ -131,6 +131,7 @@ fn a_snapshot_that_a_crash_has_interrupted_is_completed() {
         .set_state(&State {
             history: vec![first],
             pending: Some(second.clone()),
+            withheld_until: None,
         })
         .unwrap();
     host.sh("echo 2 >a; : >b; : >.basic-agent-mirror");
