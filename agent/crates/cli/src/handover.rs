@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::jobs::{HandedOver, WriterStatus};
 use basic_agent_api_types::public::ProofList;
 use basic_agent_config::{Environment, Printable};
+use basic_sql::State;
 use clap::Args;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
@@ -132,9 +134,17 @@ async fn roles(client: &Client) -> Option<Roles> {
     let response = timeout(STANDBY_TIMEOUT, request).await.ok()?.ok()?;
     let WriterStatus { status, .. } = response.json().ok()?;
     Some(Roles {
+        standbys: in_sync(&status),
         writer: status.report.writer,
-        standbys: status.failover.standbys.len(),
     })
+}
+
+/// The writer's record may list a former writer as a standby while its server has yet to follow the new one.
+fn in_sync(status: &DatabaseStatus) -> usize {
+    let nodes = status.report.nodes.iter();
+    nodes
+        .filter(|it| it.state == State::Ready && status.failover.standbys.contains(&it.node))
+        .count()
 }
 
 /// A new writer has no in-sync standby at first. Until it has, `status` warns, and another handover is refused.
@@ -183,4 +193,29 @@ fn describe(list: &ProofList) -> String {
             .iter()
             .map(|line| Printable::plain(line).to_string() + "\n"),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listed_standby_is_in_sync_only_while_its_database_is_ready() {
+        let count = |third: &str| {
+            let status = json!({
+                "writer": "n1",
+                "nodes": [
+                    {"node": "n1", "state": "ready"},
+                    {"node": "n2", "state": "ready"},
+                    {"node": "n3", "state": third},
+                ],
+                "failover": {"standbys": ["n2", "n3"]},
+            });
+            in_sync(&serde_json::from_value(status).unwrap())
+        };
+        assert_eq!(count("ready"), 2);
+        for state in ["starting", "waiting", "copying", "unreachable"] {
+            assert_eq!(count(state), 1, "{state}");
+        }
+    }
 }
