@@ -1,4 +1,4 @@
-//! Error handling in `scripts/cluster` itself.
+//! `scripts/cluster` itself, and its error handling.
 
 use std::net::TcpListener;
 
@@ -19,6 +19,16 @@ async fn up_twice_finds_the_cluster_running() {
 
     let other = cluster.attempt(&["up", "-n", "1"]).await.unwrap();
     assert_eq!(other.code, Some(1), "another size: {other:?}");
+}
+
+/// Otherwise the agent would warn that the script's files and cargo's are the app's, and not replicated.
+#[tokio::test]
+async fn a_sample_server_works_in_an_empty_directory() {
+    let cluster = Cluster::up("app-directory", 1).await.unwrap();
+    let env = cluster.command(&["env"]).await.unwrap();
+    let pid = env.variable("APP_PID_1").unwrap();
+    let entries = std::fs::read_dir(format!("/proc/{pid}/cwd")).unwrap();
+    assert_eq!(entries.count(), 0);
 }
 
 #[tokio::test]

@@ -181,7 +181,10 @@ impl UpOptions {
             }
             false => Binaries::locate(),
         };
-        Ok(found.context(MISSING)?)
+        // Each sample server starts in its own directory, where a relative path would not lead to them.
+        let directory =
+            std::path::absolute(found.context(MISSING)?.directory()).context(MISSING)?;
+        Ok(Binaries::assume(directory))
     }
 }
 

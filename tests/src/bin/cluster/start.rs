@@ -70,7 +70,12 @@ pub(crate) async fn start_missing(
     }
     let mut processes = state.processes(node);
     if !processes.app.is_some_and(|process| process.is_alive()) {
+        // The agent reports what changes in the app's working directory, so that must not be the checkout.
+        let directory = node.directory().join("app");
+        std::fs::create_dir_all(&directory)
+            .with_context(|| format!("cannot create {}", directory.display()))?;
         let mut command = app_command(&state.binaries, node);
+        command.current_dir(directory);
         command.args(
             state
                 .engine
