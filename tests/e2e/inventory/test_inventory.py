@@ -56,6 +56,20 @@ def follow(host, finding, number):
     host.sh(f"{command} --yes")
 
 
+def set_up_shop(host, replicated, update):
+    """Clusters an app that has its own account. `update` is the command of its update script."""
+    host.sh("""useradd --system shop
+        install -d -o shop /srv/shop/app /srv/shop/uploads /var/local/shop
+        install -o shop /mnt/apps/writing_app.py /srv/shop/app/server.py""")
+    install_unit(host, "shop", f"python3 /srv/shop/app/server.py {SHOP}", "/srv/shop/app")
+    host.sh("systemctl start shop")
+    wait(host.sh, f"curl -fsS http://127.0.0.1:{SHOP}/")
+    host.write("/usr/local/bin/update", f"#!/bin/sh\n{update}\n")
+    host.sh("chmod +x /usr/local/bin/update")
+    flags = f"--directory {replicated} --set deploy.update=/usr/local/bin/update"
+    set_up(host, init(host, SHOP, f"{flags} --set deploy.observe=1s"))
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_written_is_missing_and_no_code_is_replicated(host, seed):
     rng = random.Random(seed)
@@ -110,18 +124,24 @@ def test_nothing_written_is_missing_and_no_code_is_replicated(host, seed):
     assert findings(host, "code-replicated") == {}
 
 
+def test_a_late_watcher_does_not_take_the_files_of_several_updates_for_the_apps(host):
+    set_up_shop(host, "/srv/shop/uploads", "echo >/srv/shop/app/$1.txt")
+    wait(lambda: inspection(host)["watched_since"] is not None)
+    wait(lambda: "the disks were scanned" in inspection(host)["basis"])
+    # On a busy host too, a process may have exited before the watcher reads its write.
+    host.sh("systemctl kill --signal=STOP basic-agent-watch")
+    host.sh("basic-agent deploy v1 && basic-agent deploy v2")
+    host.sh("runuser -u shop -- touch /var/local/shop/a.pdf")
+    host.sh("systemctl kill --signal=CONT basic-agent-watch")
+    # The watcher reports in order, so the updates' writes have been judged by then.
+    wait(lambda: PurePath("/var/local/shop") in places(host, "open"))
+    assert places(host, "open") == [PurePath("/var/local/shop")]
+    assert host.sh("stat -c %U /srv/shop/app/v?.txt") == "shop\nshop\n"
+
+
 @pytest.mark.soak
 def test_the_advice_about_open_places_and_replicated_code_works(host):
-    host.sh("""useradd --system shop
-        install -D -o shop /mnt/apps/writing_app.py /srv/shop/app/server.py
-        install -d -o shop /srv/shop/uploads /var/local/shop""")
-    install_unit(host, "shop", f"python3 /srv/shop/app/server.py {SHOP}", "/srv/shop/app")
-    host.sh("systemctl start shop")
-    wait(host.sh, f"curl -fsS http://127.0.0.1:{SHOP}/")
-    host.write("/usr/local/bin/update", "#!/bin/sh\necho $1 >/srv/shop/uploads/logo.svg\n")
-    host.sh("chmod +x /usr/local/bin/update")
-    flags = "--directory /srv/shop --set deploy.update=/usr/local/bin/update"
-    set_up(host, init(host, SHOP, f"{flags} --set deploy.observe=1s"))
+    set_up_shop(host, "/srv/shop", "echo $1 >/srv/shop/uploads/logo.svg")
     code = wait(lambda: findings(host, "code-replicated")["code:/srv/shop"])
     assert "server.py is run by the app" in code["evidence"]
     follow(host, code, 1)

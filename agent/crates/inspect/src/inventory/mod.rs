@@ -140,9 +140,10 @@ impl Inventory {
             is_deployment,
             is_guessed,
             time,
+            changed,
         } = write;
         // An update script runs as the app's account too, and on a busy host its `git` or `tar` is gone at once.
-        if is_guessed && update::was_running_at_change(&self.data_dir, &file) {
+        if is_guessed && self.was_updating_at(changed) {
             return false;
         }
         if is_deployment {
@@ -155,6 +156,14 @@ impl Inventory {
             }) == Some(true);
         }
         self.note_file(&file, Evidence::Written { by })
+    }
+
+    /// In doubt the write counts as the app's, because a needless warning is better than unreported data.
+    fn was_updating_at(&self, time: SystemTime) -> bool {
+        update::was_running_at(&self.data_dir, time).unwrap_or_else(|error| {
+            warn!(%error, "cannot read when the update script has run");
+            false
+        })
     }
 
     /// Notes a file that the app has written. Returns whether its place is new.

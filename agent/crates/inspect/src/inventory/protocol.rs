@@ -60,6 +60,9 @@ pub(super) struct Write {
     pub(super) is_guessed: bool,
     /// When the file was closed, which may be [`HOLD`] ago.
     pub(super) time: SystemTime,
+    /// The inode's change time when the watcher read the event. Unlike `time`, it does not depend on how far the watcher
+    /// is behind. Unlike the time of modification, no archive restores it.
+    pub(super) changed: SystemTime,
 }
 
 pub(super) fn send(mut socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {

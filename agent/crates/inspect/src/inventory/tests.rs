@@ -85,7 +85,8 @@ impl Disk {
             by,
             is_deployment,
             is_guessed: false,
-            time: std::time::SystemTime::now(),
+            time: SystemTime::now(),
+            changed: SystemTime::now(),
         })
     }
 }
@@ -316,28 +317,31 @@ fn data_in_a_release_or_below_vendor_is_open_with_advice_that_lasts() {
 
 #[test]
 fn an_unidentified_process_during_an_update_is_the_updates_and_the_app_is_still_seen() {
-    use std::time::{Duration, SystemTime};
-
-    use crate::update;
-
     let disk = Disk::with(&["one/a.pdf", "two/a.pdf"]);
     let mut inventory = disk.inventory("");
     let now = SystemTime::now();
-    let minute = Duration::from_secs(60);
-    let mut is_news = |file: &str, is_guessed, end| {
-        update::note_start(&inventory.data_dir, now - 2 * minute).unwrap();
-        update::note_end(&inventory.data_dir, end).unwrap();
+    let ago = |seconds| now - std::time::Duration::from_secs(seconds);
+    for (start, end) in [(50, 40), (30, 20)] {
+        update::note_start(&inventory.data_dir, ago(start)).unwrap();
+        update::note_end(&inventory.data_dir, ago(end)).unwrap();
+    }
+    let mut is_news = |file: &str, is_guessed, changed| {
         inventory.note_write(Write {
             file: disk.top.join(file),
             by: String::new(),
             is_deployment: false,
             is_guessed,
             time: now,
+            changed,
         })
     };
-    assert!(!is_news("one/a.pdf", true, now + minute));
-    assert!(is_news("one/a.pdf", true, now - minute));
-    assert!(is_news("two/a.pdf", false, now + minute));
+    assert!(!is_news("one/a.pdf", true, ago(25)));
+    // The report of the first update's write arrives after the second update.
+    assert!(!is_news("one/a.pdf", true, ago(45)));
+    // The second update has removed this file, and is about to write it again.
+    assert!(!is_news("one/replaced.pdf", true, ago(45)));
+    assert!(is_news("one/a.pdf", true, ago(35)));
+    assert!(is_news("two/a.pdf", false, ago(25)));
 }
 
 #[test]

@@ -94,6 +94,8 @@ struct Held {
     file: File,
     writer: Writer,
     since: Instant,
+    /// See [`Write::changed`].
+    changed: SystemTime,
 }
 
 /// Connects to the agent's socket, and reports until that is closed.
@@ -268,9 +270,10 @@ impl Watcher {
             return Ok(());
         }
         let file = File::from(descriptor.try_clone_to_owned()?);
-        let Ok(owner) = file.metadata().map(|it| it.uid()) else {
+        let Ok(metadata) = file.metadata() else {
             return Ok(());
         };
+        let owner = metadata.uid();
         let is_accounts = self.scope.users.contains(&owner);
         let is_servers = self.scope.server_users.contains(&owner) && !is_accounts;
         let is_installing = self
@@ -300,6 +303,7 @@ impl Watcher {
             file,
             writer,
             since: Instant::now(),
+            changed: change_time(&metadata),
         };
         // The deployment reports its writes as soon as its script has ended.
         if is_deployment {
@@ -424,6 +428,7 @@ impl Watcher {
             is_deployment,
             is_guessed: writer.kind == WriterKind::Unknown,
             time: SystemTime::now() - held.since.elapsed(),
+            changed: held.changed,
         };
         send(self.agent.get_ref(), &Report::Write(write))
     }
@@ -457,6 +462,12 @@ fn writer_of(process: &Process, scope: &Scope) -> Option<Option<Writer>> {
 /// starting still has its parent's name.
 fn is_agents_own(process: &Process) -> bool {
     matches!(&*process.name, "basic-agent" | "exe") || Service::of_program(&process.name).is_some()
+}
+
+fn change_time(metadata: &fs::Metadata) -> SystemTime {
+    let seconds = metadata.ctime().try_into().unwrap_or_default();
+    let nanoseconds = metadata.ctime_nsec().try_into().unwrap_or_default();
+    SystemTime::UNIX_EPOCH + Duration::new(seconds, nanoseconds)
 }
 
 fn path_of(descriptor: BorrowedFd<'_>) -> io::Result<PathBuf> {
