@@ -466,7 +466,7 @@ impl View {
                 return Err(Error::new(Code::NotFound, "there is no such node"));
             }
             let message = format!(
-                "{node} cannot become the writer: it runs no copy of the cluster's database, or is still starting one"
+                "{node} cannot become the writer: it does not respond, runs no copy of the cluster's database, or is still starting one"
             );
             return Err(Error::new(Code::Invalid, message));
         };
