@@ -218,5 +218,7 @@ def test_the_manuals_update_scripts_install_any_version(directory):
         for version in "v2", "v1":
             run(script, version, env={"PIP_NO_INDEX": "1"})
             assert (home / result).read_text() == version
+            # The inventory would report a download that stays as the app's data.
+            assert [*home.glob("*.tar.gz"), *home.glob("*.new")] == []
         run(script, "v3", code=None)
         assert (home / result).read_text() == "v1"
