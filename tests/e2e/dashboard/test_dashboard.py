@@ -373,7 +373,7 @@ def test_conflicts_are_resolved_and_the_writer_is_moved(cluster, ui):
     cluster.start(ITEMS[0], nodes=2)
     writer, replica = cluster.roles()
     replica.agent.kill()
-    writer.db.sql("INSERT INTO items VALUES (101, 'fig', 1), (102, 'plum', 1)")
+    writer.db.write_first("INSERT INTO items VALUES (101, 'fig', 1), (102, 'plum', 1)")
     replica.db.sql("INSERT INTO items VALUES (201, 'fig', NULL), (202, 'plum', 2)")
     replica.start()
     wait(lambda: len(writer.conflicts()) == 2)

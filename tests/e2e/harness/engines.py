@@ -5,6 +5,7 @@ import re
 import shutil
 import signal
 import sqlite3
+import time
 from contextlib import closing, contextmanager
 from pathlib import Path
 
@@ -39,6 +40,15 @@ class Database:
         """Returns the rows or the row count of the last statement."""
         with self.session(**options) as execute:
             return [execute(statement) for statement in statements][-1]
+
+    def write_first(self, statement):
+        """Runs a statement, and returns once any further write has a later time.
+
+        SQLite's clock counts milliseconds, and two writes within one of them have no order.
+        """
+        self.sql(statement)
+        written = time.time_ns() // 1_000_000
+        wait(lambda: time.time_ns() // 1_000_000 > written)
 
     def column(self, query):
         return [row[0] for row in self.sql(query)]

@@ -13,7 +13,7 @@ def write_apart(cluster, earlier, later):
     _, *replicas = cluster.roles()
     for node, statement in zip(replicas, (earlier, later), strict=True):
         node.agent.kill()
-        node.db.sql(statement)
+        node.db.write_first(statement)
     for node in replicas:
         node.start()
     cluster.wait_ready()
@@ -59,7 +59,7 @@ def test_a_conflict_names_the_row_and_columns_that_it_clashes_with(cluster):
     )
     writer, replica = cluster.roles()
     replica.agent.kill()
-    writer.db.sql("INSERT INTO items VALUES (1, 'fig')")
+    writer.db.write_first("INSERT INTO items VALUES (1, 'fig')")
     replica.db.sql("INSERT INTO items VALUES (2, 'fig')")
     replica.db.sql("INSERT INTO parts VALUES (3, 'stem', 2)")
     replica.start()
