@@ -245,7 +245,8 @@ async fn chunks_that_break_after_the_beginning_cut_the_response() {
     let mut client = proxy.client().await;
     client.send(get("/")).await;
     let mut begun = String::new();
-    while !begun.contains("abc") {
+    // The line break tells the chunk from the same letters in the random request id.
+    while !begun.ends_with("\r\nabc") {
         begun.push(char::from(
             soon("a byte", client.stream.read_u8()).await.unwrap(),
         ));
