@@ -110,10 +110,19 @@ def test_the_node_that_orders_dies_during_validation(agents, authority):
             killed.set()
 
     authority.refusal = kill_the_owner
-    agents[0].cli("certificates --renew", WWW)
-    assert killed.wait(60)
+    # Pebble now and then reuses an authorization although that is off. Such an order has no
+    # validation during which a node could die.
+    for count in range(2, 6):
+        agents[0].cli("certificates --renew", WWW)
+        wait(lambda count=count: killed.is_set() or authority.count(FINALIZE) == count)
+        if killed.is_set():
+            break
+        wait(lambda first=first: served(authority, agents, WWW) != first)
+        first = served(authority, agents, WWW)
+        before.update({node: orders(node) for node in agents})
+    assert killed.is_set()
     wait(lambda: served(authority, [it for it in agents if it.agent.running], WWW) != first)
-    assert [authority.count(path) for path in (NEW_ORDER, FINALIZE)] == [2, 2]
+    assert [authority.count(path) for path in (NEW_ORDER, FINALIZE)] == [count, count]
 
 
 def test_an_own_certificate_is_watched_and_serves_until_the_first_order(agents, authority):
