@@ -41,7 +41,6 @@ compile_ahead() {
         renice -n 19 -p "$BASHPID"
         cargo build --locked --workspace --bins --tests
         prepare_fuzz
-        prepare_semver
         "${install_from_git[@]}"
     ) </dev/null >"$logs/release-compile.log" 2>&1 &
     compiling=$!
@@ -70,7 +69,7 @@ release() {
     for number in "${!lines[@]}"; do
         part=${lines[number]%% *}
         [[ $(release_record "${lines[number]}" | cut -f 2) != passed ]] || continue
-        [[ ! $part =~ ^(fuzz|semver|rustdoc|crates)$ ]] || wait_for_compiler
+        [[ ! $part =~ ^(fuzz|rustdoc|crates)$ ]] || wait_for_compiler
         run_release_line "${lines[number]}" "$logs/release-$number-$part.log"
     done
     print_release_table

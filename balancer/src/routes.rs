@@ -69,7 +69,7 @@ pub enum Access {
 /// Which requests may be retried after a failure at an endpoint that may have processed them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd)]
 pub enum Repeat {
-    /// Those with an idempotent method (RFC 9110, 9.2.2) or an `Idempotency-Key`.
+    /// Those with an idempotent method (RFC 9110, 9.2.2).
     #[default]
     Idempotent,
     /// None, for routes where even a GET has side effects.

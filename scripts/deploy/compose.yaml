@@ -1,4 +1,5 @@
-# Three nodes, in which the agent is PID 1 and launches your server. The server must listen on port 8080.
+# Three nodes, in which the agent is PID 1. It launches your server on the writer, and every node's proxy leads there.
+# The server must listen on port 8080, and keep its data only in the database file and the directory below.
 #   export APP_IMAGE=my-server APP_COMMAND=/app/server CLUSTER_SECRET=$(openssl rand -hex 32)
 #   docker compose -f scripts/deploy/compose.yaml up --build
 name: basic-agent
@@ -22,9 +23,13 @@ x-settings: &settings
   BASIC_AGENT_PEER_SEEDS: 172.28.94.11:9400,172.28.94.12:9400,172.28.94.13:9400
   BASIC_AGENT_PROXY_LISTEN: 0.0.0.0:9402
   BASIC_AGENT_APP_HEALTH: ${APP_HEALTH:-/health}
-  # Point your server at the same file.
+  BASIC_AGENT_API_AUTH: accounts
+  # Point your server at the same file and directory.
   BASIC_AGENT_DATABASE_URL: sqlite:/var/lib/basic-agent/app.db
-  BASIC_AGENT_DATABASE_REQUIRE_MAJORITY: "true"
+  BASIC_AGENT_APP_DIRECTORIES: /var/lib/basic-agent/uploads
+  # A majority elects the writer, and a write is acknowledged once a standby has it.
+  BASIC_AGENT_DATABASE_TOPOLOGY: primary
+  BASIC_AGENT_APP_RUN_ON: writer
 
 # No node may depend on another: after an outage, each may need the others to become healthy.
 services:

@@ -1,4 +1,7 @@
-# Needs Kubernetes 1.30 or newer. Set the two images, then:
+# Three pods, in which the agent is PID 1. It launches your server on the writer, and every pod's proxy leads there.
+# The server must listen on port 8080, and keep its data only in the database file and the directory below.
+# Needs Kubernetes 1.30 or newer. Add the agent to your server's image, set that image and the server's command below, then apply:
+#   docker build -f scripts/deploy/Containerfile --build-arg BASE=my-server -t basic-agent .
 #   kubectl create secret generic basic-agent --from-literal=peer-secret=$(openssl rand -hex 32)
 #   kubectl apply -f kubernetes.yaml
 apiVersion: v1
@@ -65,21 +68,10 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: { app.kubernetes.io/name: app }
-      # A restartable init container stops last, so the server keeps running while the agent drains.
-      initContainers:
-        - name: app
-          image: my-server
-          restartPolicy: Always
-          readinessProbe:
-            httpGet: { path: /health, port: 8080 }
-          securityContext:
-            allowPrivilegeEscalation: false
-            capabilities: { drop: [ALL] }
-          volumeMounts:
-            - { name: data, mountPath: /data, subPath: app }
       containers:
         - name: basic-agent
           image: basic-agent
+          args: [run, --, /app/server]
           env:
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
@@ -90,13 +82,15 @@ spec:
             - { name: BASIC_AGENT_PEER_LISTEN, value: "$(POD_IP):9400" }
             - { name: BASIC_AGENT_PEER_SEEDS, value: "app-peers:9400" }
             - { name: BASIC_AGENT_PROXY_LISTEN, value: "0.0.0.0:9402" }
+            - { name: BASIC_AGENT_API_AUTH, value: accounts }
             - { name: BASIC_AGENT_API_PROBE_LISTEN, value: "0.0.0.0:9403" }
             - { name: BASIC_AGENT_APP_URL, value: "http://127.0.0.1:8080" }
-            # Point your server at the same file.
+            # Point your server at the same file and directory. Put existing data on the volume of app-0 before the first start.
             - { name: BASIC_AGENT_DATABASE_URL, value: "sqlite:/data/app.db" }
-            - { name: BASIC_AGENT_DATABASE_REQUIRE_MAJORITY, value: "true" }
-            # The server starts first and may seed its database. A new pod saves that and copies the cluster's.
-            - { name: BASIC_AGENT_DATABASE_AUTO_ADOPT, value: "true" }
+            - { name: BASIC_AGENT_APP_DIRECTORIES, value: /data/uploads }
+            # A majority elects the writer, and a write is acknowledged once a standby has it.
+            - { name: BASIC_AGENT_DATABASE_TOPOLOGY, value: primary }
+            - { name: BASIC_AGENT_APP_RUN_ON, value: writer }
           ports:
             - { name: proxy, containerPort: 9402 }
             - { name: metrics, containerPort: 9403 }
@@ -118,6 +112,7 @@ spec:
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: { drop: [ALL] }
+            # A file that the server wrote here would be lost with the pod.
             readOnlyRootFilesystem: true
           volumeMounts:
             - { name: data, mountPath: /var/lib/basic-agent, subPath: agent }

@@ -30,7 +30,7 @@ async fn a_node_and_its_clone_both_stop_writing_and_lose_nothing() {
     world.network.isolate(COPY).unwrap();
     world.start(COPY);
     wait_until("the copy to accept a write", LIMIT, || async {
-        let (status, said) = world.try_write(COPY, "on-the-copy").await?;
+        let (status, said) = world.try_write(COPY, "on-the-copy?acks=local").await?;
         if (200..300).contains(&status) {
             Ok(())
         } else {
@@ -46,7 +46,7 @@ async fn a_node_and_its_clone_both_stop_writing_and_lose_nothing() {
     let addresses = [ORIGINAL, COPY].map(|number| world.layout(number).peer().to_string());
     for number in [ORIGINAL, COPY] {
         wait_until(format!("node {number} to refuse writes"), LIMIT, || async {
-            let (status, said) = world.try_write(number, "refused").await?;
+            let (status, said) = world.try_write(number, "refused?acks=local").await?;
             let names_both = addresses.iter().all(|address| said.contains(address));
             match (status, names_both) {
                 (503, true) => Ok(()),
@@ -75,7 +75,7 @@ async fn a_node_and_its_clone_both_stop_writing_and_lose_nothing() {
     })
     .await
     .unwrap();
-    world.write(ORIGINAL, "after").await;
+    world.write_locally(ORIGINAL, "after").await;
     let written = [
         "before",
         "on-the-copy",

@@ -31,7 +31,7 @@ async fn an_isolated_node_is_declared_failed_serves_its_own_clients_and_catches_
     let mut keys = Vec::new();
     for number in &all {
         let key = format!("during-{number}");
-        world.write(*number, &key).await;
+        world.write_locally(*number, &key).await;
         keys.push(key);
     }
     let seen = wait_until("all others to declare n3 failed", LIMIT, || async {
@@ -52,9 +52,14 @@ async fn an_isolated_node_is_declared_failed_serves_its_own_clients_and_catches_
     for other in OTHERS {
         world.wait_for_state(3, other, "failed").await;
     }
+    // That does not make it the only member, so it acknowledges no write by default.
+    let (status, said) = world.try_write(3, "refused?timeout=200ms").await.unwrap();
+    assert_eq!(status, 503, "{said}");
     tokio::time::sleep(CUT.saturating_sub(cut.elapsed())).await;
     for load in &loads {
-        world.write(load.0, &format!("late-{}", load.0)).await;
+        world
+            .write_locally(load.0, &format!("late-{}", load.0))
+            .await;
         keys.push(format!("late-{}", load.0));
     }
     assert!(world.network.dropped().unwrap() > 0, "nothing was cut");

@@ -33,7 +33,7 @@ async fn no_node_is_falsely_declared_failed_at_20_percent_packet_loss() {
     let mut keys = Vec::new();
     for number in &all {
         let key = format!("n{number}");
-        world.write(*number, &key).await;
+        world.write_locally(*number, &key).await;
         keys.push(key);
     }
     tokio::time::sleep(lasting).await;

@@ -36,7 +36,9 @@ async fn one_seed_name_leads_to_all_hosts_and_is_retried_until_it_resolves() {
     })
     .await
     .unwrap();
-    world.write(4, "alone").await;
+    let (status, said) = world.try_write(4, "alone?timeout=200ms").await.unwrap();
+    assert_eq!(status, 503, "{said}");
+    world.write_locally(4, "alone").await;
     assert!(world.state(1, 4).await.is_err(), "nobody led it here");
 
     // The name now resolves to one host without an agent and one live node.

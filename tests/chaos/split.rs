@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use basic_tests::harness::network::Family;
+use serde_json::json;
 
 use crate::world::World;
 
@@ -29,6 +30,16 @@ async fn writes_on_both_sides_of_a_partition_reach_all_nodes_after_it_heals() {
         "both sides have declared each other failed after {:.2?}",
         split.elapsed()
     );
+
+    // Both sides can store two copies, but only the majority decides a condition.
+    let operation =
+        json!({"op": "put", "collection": "chaos", "key": "once", "value": 1, "if_absent": true});
+    let batch = json!({ "operations": [operation] });
+    for (number, status) in [(1, 503), (3, 200), (5, 412)] {
+        let url = format!("{}/v1/data:batch", world.api(number));
+        let answer = world.client.post_json(&url, &batch).await.unwrap();
+        assert_eq!(answer.status, status, "node {number}: {}", answer.text());
+    }
 
     let mut keys = Vec::new();
     let until = Instant::now() + APART;

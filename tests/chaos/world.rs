@@ -198,7 +198,12 @@ impl World {
         );
     }
 
-    /// Writes a document on a node, and returns the response's status and body.
+    /// Like [`World::write`], for a node that may reach no other.
+    pub(crate) async fn write_locally(&self, number: u16, key: &str) {
+        self.write(number, &format!("{key}?acks=local")).await;
+    }
+
+    /// Writes a document on a node, and returns the response's status and body. `key` may end with a query.
     pub(crate) async fn try_write(&self, number: u16, key: &str) -> Result<(u16, String), String> {
         let url = self.document(number, key);
         let document = json!({ "written_on": number });

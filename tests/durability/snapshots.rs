@@ -53,7 +53,7 @@ async fn a_snapshot_reports_a_full_disk_and_completes_once_there_is_space() {
 async fn with_documents(mut world: World) -> World {
     world.start(1);
     world.wait_answering(1).await;
-    let url = format!("{}/v1/data:batch", world.api(1));
+    let url = format!("{}/v1/data:batch?acks=local", world.api(1));
     let value = "x".repeat(VALUE_BYTES);
     for batch in 0..DOCUMENTS / BATCH {
         let keys = (0..BATCH).map(|number| format!("{number}-{batch}"));

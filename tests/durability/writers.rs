@@ -115,7 +115,9 @@ impl Ledger {
     pub(crate) async fn write(&self, client: &Client, api: &str, sizes: Sizes) -> bool {
         let number = self.numbers.fetch_add(1, Ordering::SeqCst);
         let start = Instant::now();
-        let (url, document) = (url(api, number), document(number, sizes));
+        // These tests are about this node's own disk, whether or not a peer runs.
+        let url = format!("{}?acks=local", url(api, number));
+        let document = document(number, sizes);
         let answer = client.put_json(&url, &document).await;
         self.note(number, answer, start.elapsed())
     }

@@ -64,7 +64,9 @@ async fn a_write_is_on_the_requested_number_of_peers_when_it_is_acknowledged() {
         }
     }
     let plain = put(&client, &cluster.api(1, &document("plain")), &json!(1)).await;
-    assert_acked(&plain, 200, 0);
+    assert!(plain.json()["acks"].as_u64() >= Some(1), "{}", plain.text());
+    let local = write(&client, &cluster, "local", "acks=local").await;
+    assert_acked(&local, 200, 0);
 
     let path = "/v1/data/counters/c?acks=all&timeout=30s";
     let add = Bytes::from_static(b"{\"add\":5}");

@@ -240,7 +240,7 @@ async fn a_backup_under_load_restores_into_new_clusters_of_one_and_three_nodes()
         wait_for_documents(&three, node, &collections, &all).await;
     }
     // A restore is idempotent.
-    let again = answer(&three, 3, &["restore", &path]).await;
+    let again = answer(&three, 3, &["restore", &path, "--merge"]).await;
     assert_eq!(
         (&again["taken_in"], &again["superseded"]),
         (&json!(0), &json!(0)),
@@ -301,7 +301,10 @@ async fn a_merge_undoes_nothing_and_as_new_rolls_back() {
     let now = documents(&cluster, 1, &collections).await;
 
     let restore = ["restore", &path, "--key-file", &key];
-    let merged = answer(&cluster, 1, &restore).await;
+    let refused = agent(&cluster, 1, &restore).await;
+    assert_eq!(refused.code, Some(1), "{refused:?}");
+    assert!(refused.stderr.contains("--merge"), "{refused:?}");
+    let merged = answer(&cluster, 1, &[&restore[..], &["--merge"]].concat()).await;
     assert_eq!(
         (&merged["taken_in"], &merged["superseded"]),
         (&json!(0), &json!(0)),
@@ -344,7 +347,7 @@ async fn a_restore_is_audited_with_its_author_and_result() {
     answer(&cluster, 1, &["backup", "-o", &path]).await;
     put(&client, &cluster.api(1, "/v1/data/users/u2"), &json!(2)).await;
     let restore = ["restore", &path, "--by", "ann", "--why", "a mistake"];
-    answer(&cluster, 1, &restore).await;
+    answer(&cluster, 1, &[&restore[..], &["--merge"]].concat()).await;
     let back = ["--as-new", "--delete-newer"];
     answer(&cluster, 1, &[&restore[..], &back].concat()).await;
 
@@ -454,7 +457,7 @@ async fn invalid_backups_give_a_message_and_an_exit_code_and_change_nothing() {
     }
     assert!(documents(&cluster, 1, &["users"]).await.is_empty());
     // A merge does not resurrect documents deleted since the backup, but `--as-new` restores them.
-    answer(&cluster, 1, &["restore", &plain]).await;
+    answer(&cluster, 1, &["restore", &plain, "--merge"]).await;
     assert!(documents(&cluster, 1, &["users"]).await.is_empty());
     answer(&cluster, 1, &["restore", &plain, "--as-new"]).await;
     assert_eq!(documents(&cluster, 1, &["users"]).await.len(), 50);

@@ -70,7 +70,7 @@ async fn corrupt_documents_are_withheld_and_replaced_from_a_peer() {
     }
     assert!(bytes != fs::read(&path).unwrap());
     fs::write(path, bytes).unwrap();
-    put(&client, &url(1, "changed"), &json!("newer")).await;
+    put(&client, &url(1, "changed?acks=local"), &json!("newer")).await;
 
     cluster.command(&["kill", "1", "--agent"]).await.unwrap();
     let _agent = Service::start(

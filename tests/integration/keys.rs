@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use basic_agent::keys::JoinToken;
 use basic_tests::harness::cluster::{Cluster, Output};
 use basic_tests::harness::http::Client;
 use basic_tests::harness::layout::NodeLayout;
@@ -17,6 +18,8 @@ use basic_tests::harness::wait::wait_until;
 use serde_json::{Value, json};
 
 use crate::support::{LIMIT, put, wait_for_document, wait_for_state};
+
+const TOKEN: &str = "BASIC_AGENT_JOIN_TOKEN";
 
 /// Runs the CLI. Of the `BASIC_AGENT_` variables, it sees only those given here.
 fn agent(cluster: &Cluster, arguments: &[&str], variables: &[(&str, &str)]) -> Output {
@@ -123,7 +126,7 @@ async fn three_commands_bring_up_a_node_a_token_and_a_second_node() {
     }
 
     let first = words(
-        &["init", "--cluster", "by-hand"],
+        &["init", "--database=none", "--cluster", "by-hand"],
         &placed(&nodes[0], &files[0]),
     );
     let set_up = succeeded(run(&cluster, &first, &[]));
@@ -152,34 +155,27 @@ async fn three_commands_bring_up_a_node_a_token_and_a_second_node() {
     assert_eq!(mode(&nodes[0].data_directory().join("keys.json")), 0o600);
     let config = files[0].display().to_string();
     let printed = succeeded(agent(&cluster, &["token", "--config", &config], &[]));
-    assert_eq!(
-        printed.stdout.trim(),
-        token,
-        "the same token as at the beginning"
-    );
+    let addresses = |token: &str| token.parse::<JoinToken>().unwrap().addresses().to_vec();
+    assert_eq!(addresses(&printed.stdout), addresses(&token));
 
     // Without `--config`, the default file in the working directory is used.
     fs::copy(&files[0], directory.join("basic-agent.toml")).unwrap();
     let mut command = agent_call(&cluster, &["token"], &[]);
     let printed = command.current_dir(&directory).output().unwrap();
     let printed = succeeded(printed.into());
-    assert_eq!(printed.stdout.trim(), token);
+    assert_eq!(addresses(&printed.stdout), addresses(&token));
 
     let second = words(&["join"], &placed(&nodes[1], &files[1]));
     let mut beside = second.clone();
     let advertise = beside.iter().position(|word| word == "--advertise");
     beside[advertise.unwrap() + 1] = nodes[0].peer().to_string();
-    let refused = run(&cluster, &beside, &[("BASIC_AGENT_JOIN_TOKEN", &token)]);
+    let refused = run(&cluster, &beside, &[(TOKEN, &token)]);
     assert_eq!(refused.code, Some(1), "{}", refused.stderr);
     let reason = "the address of n1, and this node advertises it too";
     assert!(refused.stderr.contains(reason), "{}", refused.stderr);
     let second = words(&["--force"], &second[1..]);
     let second = words(&["join"], &second);
-    let joined = succeeded(run(
-        &cluster,
-        &second,
-        &[("BASIC_AGENT_JOIN_TOKEN", &token)],
-    ));
+    let joined = succeeded(run(&cluster, &second, &[(TOKEN, &token)]));
     assert!(
         joined
             .stdout
@@ -201,17 +197,31 @@ async fn three_commands_bring_up_a_node_a_token_and_a_second_node() {
     let data = directory.join("n3").display().to_string();
     let third = [
         "join",
-        &token,
         "--config",
         &elsewhere,
         "--data-dir",
         &data,
         "--json",
     ];
-    let joined = succeeded(agent(&cluster, &third, &[]));
+    let refused = agent(&cluster, &[&third[..], &[&token]].concat(), &[]);
+    assert_eq!(refused.code, Some(2), "{}", refused.stderr);
+    assert!(
+        refused.stderr.contains("process list"),
+        "{}",
+        refused.stderr
+    );
+    let expired = agent(
+        &cluster,
+        &["token", "--expires=0s", "--config", &config],
+        &[],
+    );
+    let refused = agent(&cluster, &third, &[(TOKEN, &succeeded(expired).stdout)]);
+    assert_eq!(refused.code, Some(1), "{}", refused.stderr);
+    assert!(refused.stderr.contains("has expired"), "{}", refused.stderr);
+    assert!(!directory.join("n3").exists(), "nothing is written");
+    let joined = succeeded(agent(&cluster, &third, &[(TOKEN, &token)]));
     let answer: Value = serde_json::from_str(&joined.stdout).unwrap();
     assert_eq!(answer["attempts"][0]["result"], "reached", "{answer}");
-    assert!(joined.stderr.contains("history"), "{}", joined.stderr);
 }
 
 #[tokio::test]
@@ -222,8 +232,8 @@ async fn the_id_of_a_live_node_is_refused_to_another_unless_forced() {
     let directory = cluster.layout().directory().join("namesakes");
     let join = |name: &str, more: &[&str]| {
         let file = directory.join(format!("{name}.toml")).display().to_string();
-        let named = ["join", token.trim(), "--config", &file];
-        agent(&cluster, &[&named[..], more].concat(), &[])
+        let named = ["join", "--config", &file];
+        agent(&cluster, &[&named[..], more].concat(), &[(TOKEN, &token)])
     };
     let data = directory.join("data").display().to_string();
     let as_second = ["--id", "n2", "--data-dir", &data];
@@ -265,7 +275,10 @@ async fn a_token_with_another_secret_is_distinguished_from_a_stopped_cluster() {
             .unwrap()
             + 1;
         node_flags[place] = data;
-        let arguments = words(&["init", "--cluster", cluster_name], &node_flags);
+        let arguments = words(
+            &["init", "--database=none", "--cluster", cluster_name],
+            &node_flags,
+        );
         succeeded(run(&cluster, &arguments, &[]))
             .stdout
             .trim()
@@ -283,8 +296,8 @@ async fn a_token_with_another_secret_is_distinguished_from_a_stopped_cluster() {
         let data = directory.join(name).display().to_string();
         agent(
             &cluster,
-            &["join", token, "--config", &file, "--data-dir", &data],
-            &[],
+            &["join", "--config", &file, "--data-dir", &data],
+            &[(TOKEN, token)],
         )
     };
     let refused = join("a", &stranger);
@@ -296,19 +309,17 @@ async fn a_token_with_another_secret_is_distinguished_from_a_stopped_cluster() {
         refused.stderr
     );
     assert!(
-        refused.stderr.contains("does not share our peer secret"),
+        refused.stderr.contains("does not know this token"),
         "{}",
         refused.stderr
     );
     succeeded(join("b", &running));
     drop(agent_process);
-    let away = succeeded(join("c", &running));
-    assert!(
-        away.stdout.contains("nothing listens on"),
-        "{}",
-        away.stdout
-    );
-    assert!(away.stdout.contains("keeps retrying"), "{}", away.stdout);
+    let away = join("c", &running);
+    assert_eq!(away.code, Some(1), "{}", away.stderr);
+    let next = "start that node's agent";
+    assert!(away.stderr.contains(next), "{}", away.stderr);
+    assert!(!directory.join("c").exists(), "nothing is written");
 }
 
 #[tokio::test]
@@ -317,7 +328,14 @@ async fn each_kind_of_invalid_token_has_its_own_error() {
     let directory = cluster.layout().directory().join("by-hand");
     let file = directory.join("good.toml").display().to_string();
     let data = directory.join("good").display().to_string();
-    let made = ["init", "--config", &file, "--data-dir", &data];
+    let made = [
+        "init",
+        "--database=none",
+        "--config",
+        &file,
+        "--data-dir",
+        &data,
+    ];
     let token = succeeded(agent(&cluster, &made, &[]))
         .stdout
         .trim()
@@ -335,11 +353,11 @@ async fn each_kind_of_invalid_token_has_its_own_error() {
         (format!("{token}AAAA"), "too many"),
         (token.replacen("ba1.", "ba7.", 1), "newer agent (ba7"),
         ("hello".to_owned(), "not a join token"),
-        (String::new(), "empty"),
+        (" ".to_owned(), "empty"),
     ] {
         let file = directory.join("bad.toml");
         let place = file.display().to_string();
-        let refused = agent(&cluster, &["join", &bad, "--config", &place], &[]);
+        let refused = agent(&cluster, &["join", "--config", &place], &[(TOKEN, &bad)]);
         assert_eq!(refused.code, Some(2), "{bad}: {}", refused.stderr);
         assert!(refused.stderr.contains(says), "{says}: {}", refused.stderr);
         assert!(!file.exists(), "nothing is written");
@@ -593,11 +611,7 @@ async fn a_node_with_only_a_retired_key_is_refused_on_both_sides_and_a_token_bri
     // This cluster's secret is outside the data directory, so a new configuration file is needed.
     let file = node.directory().join("rejoined.toml");
     let back = words(&["join"], &placed(&node, &file));
-    let joined = succeeded(run(
-        &cluster,
-        &back,
-        &[("BASIC_AGENT_JOIN_TOKEN", token.trim())],
-    ));
+    let joined = succeeded(run(&cluster, &back, &[(TOKEN, token.trim())]));
     assert!(joined.stdout.contains("reached n1"), "{}", joined.stdout);
     let mut command = agent_command_with(&cluster.binaries().agent(), &file);
     let _back = Service::start(&mut command, node.directory().join("back.log")).unwrap();

@@ -37,6 +37,7 @@ mod proxying;
 mod recovery;
 mod refusals;
 mod sample_server;
+mod second_copy;
 mod servers;
 mod sessions;
 mod settled;

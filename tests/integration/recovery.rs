@@ -106,6 +106,8 @@ impl Readers {
         Node::start_by(self.cluster.binaries(), layout, |mut command| {
             command.env("BASIC_AGENT_APP_URL", &app);
             command.env("BASIC_AGENT_APP_HEALTH", "/healthz");
+            // The app relays visitors' requests to the API, which refuses those by default.
+            command.env("BASIC_AGENT_API_AUTH", "remote");
             command
         })
         .unwrap()
@@ -240,7 +242,7 @@ async fn writes_of_a_node_that_was_alone_reach_the_others_later() {
     cluster.command(&["kill", "2", "--agent"]).await.unwrap();
     put(
         &client,
-        &cluster.api(1, "/v1/data/users/by-1"),
+        &cluster.api(1, "/v1/data/users/by-1?acks=local"),
         &json!({ "by": 1 }),
     )
     .await;
@@ -248,7 +250,7 @@ async fn writes_of_a_node_that_was_alone_reach_the_others_later() {
     cluster.command(&["restart", "2"]).await.unwrap();
     put(
         &client,
-        &cluster.api(2, "/v1/data/users/by-2"),
+        &cluster.api(2, "/v1/data/users/by-2?acks=local"),
         &json!({ "by": 2 }),
     )
     .await;

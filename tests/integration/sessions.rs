@@ -87,11 +87,11 @@ async fn a_node_that_has_just_started_makes_the_client_wait() {
     let mut session = Session::begin(&client);
     let large = json!("x".repeat(400_000));
     for number in 0..40 {
-        let url = cluster.api(1, &format!("/v1/data/d/k{number}"));
+        let url = cluster.api(1, &format!("/v1/data/d/k{number}?acks=local"));
         session.put(&url, &large).await;
     }
     session
-        .put(&cluster.api(1, "/v1/data/d/last"), &json!(1))
+        .put(&cluster.api(1, "/v1/data/d/last?acks=local"), &json!(1))
         .await;
 
     let restart = cluster.command(&["restart", "2"]);
@@ -126,10 +126,10 @@ async fn a_node_that_is_behind_the_session_reports_that() {
     }
     cluster.command(&["kill", "1", "--agent"]).await.unwrap();
     let mut writer = Session::begin(&client);
-    writer.put(&on(2, "kept"), &json!("new")).await;
+    writer.put(&on(2, "kept?acks=local"), &json!("new")).await;
     let mut reader = Session::begin(&client);
     assert_eq!(reader.get(&on(2, "kept")).await.json(), json!("new"));
-    client.delete(&on(2, "gone")).await.unwrap();
+    client.delete(&on(2, "gone?acks=local")).await.unwrap();
     let mut misser = Session::begin(&client);
     assert_problem(&misser.get(&on(2, "gone")).await, 404);
     cluster.command(&["kill", "2", "--agent"]).await.unwrap();

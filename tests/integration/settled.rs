@@ -160,7 +160,8 @@ async fn a_fenced_node_returns_by_snapshot_and_its_own_writes_are_quarantined() 
         kill(node).await;
     }
     let lonely = "/v1/data/users/lonely";
-    put(&client, &cluster.api(3, lonely), &json!({ "alone": 1 })).await;
+    let url = cluster.api(3, &format!("{lonely}?acks=local"));
+    put(&client, &url, &json!({ "alone": 1 })).await;
     kill(&mut nodes[2]).await;
     for number in [1, 2] {
         nodes[usize::from(number) - 1] = start(&cluster, number);
@@ -250,7 +251,7 @@ async fn tombstones_are_collected_everywhere_without_waiting_for_a_removed_node(
 
     // The tombstone is garbage-collected, yet merging an old backup does not resurrect the
     // document.
-    let merged = agent(&cluster, 3, &["restore", &backup, "--json"]).await;
+    let merged = agent(&cluster, 3, &["restore", &backup, "--merge", "--json"]).await;
     let report: Value = serde_json::from_str(&merged.stdout).unwrap();
     assert_eq!(
         (&report["deleted"], &report["taken_in"]),

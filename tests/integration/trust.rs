@@ -37,7 +37,7 @@ async fn assert_both_refuse(cluster: &Cluster, word: &str) {
     }
     put(
         &client,
-        &cluster.api(1, "/v1/data/users/secret"),
+        &cluster.api(1, "/v1/data/users/secret?acks=local"),
         &json!({ "of": "n1" }),
     )
     .await;

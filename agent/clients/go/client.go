@@ -21,6 +21,9 @@ type Client struct {
 	Token string
 	// HTTPClient has a timeout of 30 seconds. Replace it to change that or to configure TLS.
 	HTTPClient *http.Client
+	// AcksLocal makes writes return once the agent alone has them on disk, and reads use its copy as it is.
+	// Both then work on a node that is cut off, but a write can be lost with that node's disk.
+	AcksLocal bool
 
 	baseURL string
 	ctx     context.Context
@@ -67,8 +70,8 @@ func (c *Client) GetNodeStatus(nodeID string) (*NodeStatus, error) {
 	return nil, &Error{Status: http.StatusNotFound, Code: "not-found", Detail: fmt.Sprintf("there is no member %q", nodeID)}
 }
 
-// SyncUserData writes a document of the collection "users". It returns once the agent has it on disk;
-// the other nodes and the sinks of that collection follow.
+// SyncUserData writes a document of the collection "users". It returns once the agent and a second node,
+// if the cluster has one, have it on disk. The other nodes and the sinks of that collection follow.
 func (c *Client) SyncUserData(userID uint, data UserData) error {
 	return c.put("users", fmt.Sprint(userID), data)
 }
@@ -76,6 +79,12 @@ func (c *Client) SyncUserData(userID uint, data UserData) error {
 // SyncConfigData does the same for the collection "config".
 func (c *Client) SyncConfigData(configID string, data ConfigData) error {
 	return c.put("config", configID, data)
+}
+
+// GetDocument decodes a document into value, or returns an *Error with status 404. It sees the writes that
+// any node has acknowledged.
+func (c *Client) GetDocument(collection, key string, value interface{}) error {
+	return c.call(http.MethodGet, documentPath(collection, key), nil, value)
 }
 
 // GetClusterStatus returns all members.
@@ -95,7 +104,7 @@ func (c *Client) HandleNodeFailure(nodeID string) error {
 // SubmitTask queues a task and returns its id. With a TaskID, repeating the call is harmless.
 func (c *Client) SubmitTask(task ServiceSyncTask) (string, error) {
 	var status TaskStatus
-	err := c.call(http.MethodPost, "/v1/sync/tasks", task, &status)
+	err := c.call(http.MethodPost, "/v1/sync/tasks"+c.acks(), task, &status)
 	return status.TaskID, err
 }
 
@@ -112,7 +121,19 @@ func (c *Client) put(collection, key string, data map[string]interface{}) error 
 	if data == nil {
 		return fmt.Errorf("basic-agent: the data of %s/%s is nil", collection, key)
 	}
-	return c.call(http.MethodPut, "/v1/data/"+collection+"/"+url.PathEscape(key), data, nil)
+	return c.call(http.MethodPut, documentPath(collection, key)+c.acks(), data, nil)
+}
+
+func documentPath(collection, key string) string {
+	return "/v1/data/" + url.PathEscape(collection) + "/" + url.PathEscape(key)
+}
+
+// acks returns the query of a write.
+func (c *Client) acks() string {
+	if c.AcksLocal {
+		return "?acks=local"
+	}
+	return ""
 }
 
 func (c *Client) call(method, path string, body, result interface{}) error {
@@ -127,6 +148,10 @@ func (c *Client) call(method, path string, body, result interface{}) error {
 		return err
 	}
 	request.Header.Set("Content-Type", "application/json")
+	// The URL may lead to another node each time. Only the routes of documents and tasks use this header.
+	if method == http.MethodGet && !c.AcksLocal {
+		request.Header.Set("Basic-Read", "latest")
+	}
 	if c.Token != "" {
 		request.Header.Set("Authorization", "Bearer "+c.Token)
 	}

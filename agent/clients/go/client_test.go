@@ -68,11 +68,34 @@ func TestDataReachesAnotherNode(t *testing.T) {
 	first, second := agents(t)
 	check(t, first.SyncUserData(7, UserData{"username": "ann"}))
 	check(t, first.SyncConfigData("../a b", ConfigData{"username": "ann"}))
-	for _, path := range []string{"/v1/data/users/7", "/v1/data/config/..%2Fa%20b"} {
-		eventually(t, func() bool {
-			var data UserData
-			return second.call(http.MethodGet, path, nil, &data) == nil && data["username"] == "ann"
-		})
+	for collection, key := range map[string]string{"users": "7", "config": "../a b"} {
+		var data UserData
+		check(t, second.GetDocument(collection, key, &data))
+		if data["username"] != "ann" {
+			t.Errorf("%s/%s is %v", collection, key, data)
+		}
+	}
+}
+
+func TestOnlyAcksLocalDoesWithoutTheOtherNodes(t *testing.T) {
+	requests := make(chan string, 1)
+	server := httptest.NewServer(http.HandlerFunc(func(response http.ResponseWriter, request *http.Request) {
+		requests <- request.URL.RawQuery + request.Header.Get("Basic-Read")
+		_, _ = response.Write([]byte("{}"))
+	}))
+	defer server.Close()
+	client := New(server.URL)
+	for local, want := range map[bool]string{false: ",,latest", true: "acks=local,acks=local,"} {
+		client.AcksLocal = local
+		check(t, client.SyncUserData(1, UserData{}))
+		got := <-requests
+		_, err := client.SubmitTask(ServiceSyncTask{})
+		check(t, err)
+		got += "," + <-requests
+		check(t, client.GetDocument("users", "1", &UserData{}))
+		if got += "," + <-requests; got != want {
+			t.Errorf("AcksLocal %v: got %q, want %q", local, got, want)
+		}
 	}
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use basic_agent_api::Replicas;
 use basic_agent_control::conditions::Conditions;
 use basic_balancer::Target;
 use basic_membership::Cluster;
@@ -30,6 +31,7 @@ const INCOMING_WAITING: usize = 64;
 pub(crate) struct Core {
     pub(crate) cluster: Cluster,
     pub(crate) replica: Handle,
+    pub(crate) replicas: Replicas,
     pub(crate) records: Records,
     pub(crate) events: Events,
     pub(crate) rpc: Rpc,
@@ -135,6 +137,14 @@ impl Core {
         tasks.spawn("events", recording);
         tasks.spawn("hooks", delivering);
         let rpc = Rpc::new(cluster.clone(), connector.clone());
+        let (replicas, granting) = Replicas::new(
+            config,
+            advertised,
+            cluster.clone(),
+            replica.clone(),
+            rpc.clone(),
+        );
+        tasks.spawn("document reservations", granting);
         tasks.spawn("calls from peers", rpc.clone().serve(incoming_control));
         let conditions = Conditions::new(cluster.clone());
         tasks.spawn("conditions", conditions.clone().exchange(rpc.clone()));
@@ -142,6 +152,7 @@ impl Core {
             conditions,
             cluster,
             replica,
+            replicas,
             records,
             events,
             rpc,

@@ -223,6 +223,7 @@ fn start_control(
         config: config.clone(),
         cluster,
         replica,
+        replicas: core.replicas.clone(),
         balancer: traffic.balancer.clone(),
         proxy: proxy.metrics().clone(),
         proxy_address: proxy.local_addr(),

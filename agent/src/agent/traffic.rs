@@ -208,7 +208,8 @@ impl Traffic {
             records.clone(),
             balancer.clone(),
             latch,
-        );
+        )
+        .with_sole_copies((roles.writer).sole_copies(&core.rpc, config.node.is_witness()));
         let audit = operations.audit();
         let splits = Splits::open(splits::Parts {
             cluster: cluster.clone(),

@@ -110,15 +110,18 @@ impl Roles {
             database_server::redis_launcher(),
         )
         .map_err(RunError::feature("Redis"))?;
+        let before_redis = match primary.as_ref().filter(|it| it.holds_responses()) {
+            Some(pages) => Some(pages.barrier_after(barrier.clone())),
+            None => barrier.clone(),
+        };
+        if let Some((store, barrier)) = redis.store().zip(before_redis) {
+            store.set_barrier(barrier);
+        }
         if let Some(barrier) = barrier {
             primary
                 .iter()
                 .for_each(|it| it.set_barrier(barrier.clone()));
             database
-                .iter()
-                .for_each(|it| it.set_barrier(barrier.clone()));
-            redis
-                .store()
                 .iter()
                 .for_each(|it| it.set_barrier(barrier.clone()));
         }

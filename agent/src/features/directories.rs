@@ -1,13 +1,31 @@
-//! The commands, findings and metrics of the replicated directories.
+//! The commands, findings and metrics of the replicated directories, and the origins of added ones.
 
 use std::sync::Arc;
 
 use basic_agent_wiring::directories::operate::Operator;
+use basic_agent_wiring::directories::origins;
 
 use super::Context;
 use crate::api::{self, Features};
+use crate::error::RunError;
+use crate::tasks::Tasks;
 
-pub(super) fn start(context: &Context<'_>, features: &mut Features) {
+pub(super) fn start(
+    context: &Context<'_>,
+    tasks: &mut Tasks,
+    features: &mut Features,
+) -> Result<(), RunError> {
+    let parts = origins::Parts {
+        directories: context.directories.cloned(),
+        writer: context.roles.writer.changes(),
+        file: context.reloader.loaded().borrow().file.clone(),
+        cluster: context.core.cluster.clone(),
+        records: context.core.records.clone(),
+        connector: context.core.connector.clone(),
+    };
+    let settling = origins::open(context.settings, &context.core.rpc, parts)
+        .map_err(RunError::feature("directories"))?;
+    tasks.spawn("added directories", settling);
     let (cluster, rpc) = (context.core.cluster.clone(), context.core.rpc.clone());
     let operator = Arc::new(Operator::new(
         context.directories.cloned(),
@@ -22,4 +40,5 @@ pub(super) fn start(context: &Context<'_>, features: &mut Features) {
     features
         .routes
         .push(api::directories::routes(operator, audit, transfers));
+    Ok(())
 }

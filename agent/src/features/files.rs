@@ -53,7 +53,8 @@ pub(super) async fn start(
         let restart = restarts.then(|| restart(context, id));
         tasks.spawn("file delivery", delivery.start_with(restart));
     }
-    features.routes.push(api::files::routes(files.clone()));
+    let routes = api::files::routes(files.clone(), context.core.replicas.clone());
+    features.routes.push(routes);
     features.monitored.push(Arc::new(files.clone()));
     Ok(())
 }

@@ -104,7 +104,7 @@ pub(crate) async fn start(
     )
     .await;
     deploy::start(context, public, tasks, &mut features);
-    directories::start(context, &mut features);
+    directories::start(context, tasks, &mut features)?;
     restores::start(context, tasks, &mut features)?;
     setup::start(context, tasks, &mut features)?;
     files::start(context, tasks, &mut features).await?;

@@ -24,7 +24,6 @@ pub(crate) enum Field {
     Expect,
     Forwarded,
     Host,
-    IdempotencyKey,
     KeepAlive,
     Referer,
     Te,
@@ -79,7 +78,7 @@ impl Field {
             14 => &[("content-length", Field::ContentLength)],
             15 => &[
                 ("x-forwarded-for", Field::XForwardedFor),
-                ("idempotency-key", Field::IdempotencyKey),
+                ("idempotency-key", Field::Protected),
             ],
             16 => &[
                 ("x-forwarded-host", Field::XForwardedHost),
@@ -215,7 +214,7 @@ mod tests {
             ("basic-timeout", Field::BasicTimeout),
             ("content-length", Field::ContentLength),
             ("x-forwarded-for", Field::XForwardedFor),
-            ("idempotency-key", Field::IdempotencyKey),
+            ("idempotency-key", Field::Protected),
             ("x-forwarded-host", Field::XForwardedHost),
             ("proxy-connection", Field::HopByHop),
             ("x-forwarded-proto", Field::XForwardedProto),

@@ -148,7 +148,7 @@ fn unanswered_detail(unanswered: &Unanswered) -> String {
         }
         (_, Some(Refused::NotIdempotent)) => {
             "The request may have been processed and was not retried. Repeat it only if that is \
-             safe, or send it with an Idempotency-Key header."
+             safe."
         }
         (_, Some(Refused::BodyNotBuffered)) => {
             "The request body was too large to buffer, so the request was not retried. It is safe to repeat."

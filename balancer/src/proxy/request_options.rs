@@ -99,7 +99,7 @@ impl RequestPolicy {
         }
     }
 
-    /// Whether the request is idempotent, according to its route or else its method and headers.
+    /// Whether the request is idempotent, according to its route or else its method.
     pub(super) fn is_idempotent(
         &self,
         request: &Request<'_, '_>,
@@ -108,9 +108,7 @@ impl RequestPolicy {
         match options.route().map(|route| route.config.repeat) {
             Some(Repeat::Never) => false,
             Some(Repeat::Always) => true,
-            Some(Repeat::Idempotent) | None => {
-                retry::is_idempotent(request.method, request.fields.only(Field::IdempotencyKey))
-            }
+            Some(Repeat::Idempotent) | None => retry::is_idempotent(request.method),
         }
     }
 
@@ -183,7 +181,7 @@ mod tests {
         assert!(is_idempotent("/search", ""));
         assert!(!is_idempotent("/once", with_key));
         assert!(!is_idempotent("/", ""));
-        assert!(is_idempotent("/", with_key));
+        assert!(!is_idempotent("/", with_key));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use basic_balancer::{Admission, Refusal, RouteConfig};
+use basic_balancer::{Admission, Refusal, Repeat, RouteConfig};
 use futures_util::future::{join, join_all};
 
 use crate::harness::{Backend, TestProxy, endpoints, eventually, get, with_body};
@@ -73,11 +73,22 @@ async fn requests_that_are_not_idempotent_are_not_sent_again_after_a_reset() {
 }
 
 #[tokio::test]
-async fn an_idempotency_key_lets_a_post_be_sent_again() {
-    let (bad, good) = (Backend::resetting().await, Backend::answering("ok").await);
-    let request = with_body("POST", "/", "Idempotency-Key: 1\r\n", "body");
-    let answers = both_first(&bad, &good, &request, |_| {}).await;
-    assert_eq!(answers, [(200, "ok".into()), (200, "ok".into())]);
+async fn a_request_with_an_idempotency_key_is_sent_again_only_if_its_route_says_so() {
+    for (repeat, status, sent) in [(Repeat::Idempotent, 502, 1), (Repeat::Always, 200, 2)] {
+        for method in ["POST", "PATCH"] {
+            let (bad, good) = (Backend::resetting().await, Backend::answering("ok").await);
+            let request = with_body(method, "/", "Idempotency-Key: 1\r\n", "body");
+            let mut route = RouteConfig::new("/");
+            route.repeat = repeat;
+            let answers =
+                both_first(&bad, &good, &request, |config| config.routes = vec![route]).await;
+            assert_eq!(
+                (answers[1].0, good.received().len()),
+                (status, sent),
+                "{method} {repeat:?}"
+            );
+        }
+    }
 }
 
 #[tokio::test]

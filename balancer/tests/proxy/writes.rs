@@ -252,7 +252,8 @@ async fn the_wait_for_a_failover_is_bounded() {
 async fn a_sent_write_is_repeated_only_if_idempotent_and_only_on_the_writer() {
     let (writer, other) = (Backend::resetting().await, Backend::answering("b").await);
     let (proxy, gate) = gated(&[writer.addr, other.addr], Some("n1"));
-    assert_eq!(proxy.ask(&post()).await.status, 502);
+    let with_key = with_body("POST", "/", "Idempotency-Key: 1\r\n", "body");
+    assert_eq!(proxy.ask(&with_key).await.status, 502);
     assert_eq!(writer.received().len(), 1);
     assert_eq!(proxy.ask(&with_body("PUT", "/", "", "")).await.status, 502);
     assert_eq!(

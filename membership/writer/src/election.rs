@@ -430,6 +430,7 @@ impl<P: Position> Election<P> {
                 let is_ready =
                     |report: &Report<P>| report.health == Health::Ready && !report.leaving;
                 if inputs.own.health == Health::Alone
+                    || inputs.own.keeps_role
                     || !inputs.report(successor).is_some_and(is_ready)
                 {
                     return Some(record.next(Phase::Open));

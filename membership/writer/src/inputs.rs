@@ -105,7 +105,7 @@ impl<P: Position> Inputs<'_, P> {
     /// The node to which the writer should hand over, if it is drained, unhealthy, full or stopping.
     pub(crate) fn replacement(&self) -> Option<Node> {
         let own = self.own;
-        if own.health != Health::Ready || (own.preferred && !own.leaving) {
+        if own.health != Health::Ready || own.keeps_role || (own.preferred && !own.leaving) {
             return None;
         }
         let is_better = |report: &Report<P>| report.preferred && !report.has_backlog;
@@ -157,6 +157,18 @@ impl<P: Position> Inputs<'_, P> {
             .map(|holder| holder.name.clone())
     }
 
+    /// The last writer, if it has returned without its data and may have written alone. Its disk may only be unmounted,
+    /// so giving up those writes is left to an operator.
+    fn emptied_writer(&self) -> Option<String> {
+        let former = self.record.last_writer();
+        let has_returned = |node: &Node| node.name == former.name && node.id != former.id;
+        let is_record_outdated =
+            self.record.version.revision == 0 && self.quorum.connected.iter().any(has_returned);
+        let is_emptied = self.reports.get(&former.name)?.has_lost_data;
+        (is_emptied && (self.record.standbys.is_empty() || is_record_outdated))
+            .then(|| former.name.clone())
+    }
+
     pub(crate) fn missing(&self) -> BTreeSet<String> {
         let quorum = self.quorum;
         let has_all = self.record.last_writer() == &quorum.node
@@ -166,6 +178,7 @@ impl<P: Position> Inputs<'_, P> {
             false => self.missing_holders(|_| true),
         };
         missing.extend(self.undecided_holders());
+        missing.extend(self.emptied_writer());
         if !quorum.has_majority() {
             let absent = quorum.voters.difference(&quorum.connected);
             let absent = BTreeSet::from_iter(absent.map(|node| node.name.clone()));

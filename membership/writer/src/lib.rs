@@ -13,6 +13,7 @@
 //! - `record`, `quorum`, `report`: the data, and what a store reports.
 //! - `election`, `inputs` and `standbys`: the rules above, as proposals for the record and goals for
 //!   the store. No IO.
+//! - `removal`: whether a node may have the only copy of a write. No IO.
 //! - `store`: the [`Store`] trait, through which that state machine drives each store. No IO.
 //! - `lease` and `contact`: where the app and the jobs may run. No IO.
 //! - `register`, `log` and `voters`: the record on Raft, and who votes. No IO.
@@ -36,6 +37,7 @@ mod quorum;
 mod reconnect;
 mod record;
 mod register;
+mod removal;
 mod report;
 #[doc(hidden)]
 pub mod simulation;
@@ -52,6 +54,7 @@ pub use quorum::Quorum;
 pub use reconnect::follow_peers;
 pub use record::{Node, Phase, Record, Version};
 pub use register::{Members, Message, Register, TICK};
+pub use removal::may_hold_only_copy;
 pub use report::{Health, Position, Report, Reports};
 pub use standbys::{Confirmation, STANDBYS_MAX};
 pub use store::Store;

@@ -39,6 +39,8 @@ pub struct Report<P> {
     pub position: Option<P>,
     /// The node is known to have no data, so it reports no position.
     pub is_empty: bool,
+    /// The node has none of the data that it had as a member, as after the loss of its disk.
+    pub has_lost_data: bool,
     /// The newest term whose writer has accepted all of its data, and whose writes it had then.
     /// Zero from the time its data is replaced until that holds again.
     pub data_term: u64,
@@ -58,6 +60,8 @@ pub struct Report<P> {
     pub is_full: bool,
     /// The node would need seconds to apply its backlog before it could accept writes.
     pub has_backlog: bool,
+    /// As the writer, the node has data that a successor would lack, so it calls every handover off.
+    pub keeps_role: bool,
     /// The node is stopping.
     pub leaving: bool,
     /// The node has a new copy, and has not yet streamed from the writer. While nothing is written its position is the

@@ -43,7 +43,7 @@ impl Directories {
         self.is_behind()
             || self.0.trees.iter().any(|tree| {
                 let kinds = [ProblemKind::Full, ProblemKind::Unavailable];
-                kinds.iter().any(|kind| tree.has_problem(*kind))
+                kinds.iter().any(|kind| tree.has_problem(*kind)) || tree.addition.lacks_files()
             })
     }
 
@@ -53,6 +53,7 @@ impl Directories {
         while trees().any(|tree| tree.behind_since.lock().is_some()) {
             sleep(POLL).await;
         }
+        self.await_sources().await;
         let progress = || {
             let of = |tree: &Tree| (*tree.head.borrow(), tree.staged_bytes.load(Relaxed));
             trees().map(|tree| of(tree)).collect::<Vec<_>>()
@@ -85,6 +86,7 @@ impl Directories {
     /// return while a directory is unavailable or its disk is full.
     pub async fn catch_up(&self) {
         self.fetch_all(&self.names()).await;
+        self.await_added(Duration::ZERO).await;
         let _ = timeout(UNREACHABLE_WAIT, self.await_followers()).await;
     }
 
@@ -178,7 +180,7 @@ impl Directories {
     }
 
     /// `None` if the node cannot be reached, and `Pending` if it may lack files too.
-    async fn fetch_from(&self, node: &str, names: &[String]) -> Option<Outcome> {
+    pub(crate) async fn fetch_from(&self, node: &str, names: &[String]) -> Option<Outcome> {
         let mut reached = Instant::now();
         while (self.0.members.borrow().get(node)).is_some_and(|member| member.is_live) {
             let link = self.0.links.borrow().get(node).cloned();
@@ -204,7 +206,7 @@ impl Directories {
 
 impl Tree {
     pub(crate) fn is_current(&self) -> bool {
-        self.is_scanned() && self.behind_since.lock().is_none()
+        self.is_scanned() && self.behind_since.lock().is_none() && self.addition.is_settled()
     }
 
     fn record_caught_up(&self) {

@@ -13,6 +13,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use parking_lot::Mutex;
 use rustix::process::{FlockType, fcntl_getlk};
@@ -43,6 +44,8 @@ pub(crate) struct Databases {
     /// A missing database stays until the scanner knows whether it was deleted or lost.
     inodes: Mutex<BTreeMap<Key, u64>>,
     published: watch::Sender<DatabasePaths>,
+    /// The files may be outdated copies, which page replication must not take.
+    is_withheld: AtomicBool,
     archiving: Arc<Settings>,
 }
 
@@ -64,8 +67,21 @@ impl Databases {
             are_replicated: !config.warns_of_databases,
             inodes: Mutex::default(),
             published,
+            is_withheld: AtomicBool::new(false),
             archiving,
         }
+    }
+
+    /// Keeps the databases out of [`crate::Directories::databases`] until [`Databases::release`].
+    pub(crate) fn withhold(&self) {
+        self.is_withheld.store(true, SeqCst);
+    }
+
+    pub(crate) fn release(&self) {
+        let inodes = self.inodes.lock();
+        self.is_withheld.store(false, SeqCst);
+        let path = |key: &Key| (self.directory.clone(), OsStr::from_bytes(key).into());
+        (self.published).send_modify(|paths| paths.extend(inodes.keys().map(path)));
     }
 
     /// Whether the path is a database or belongs to one. `stat` is its current state.
@@ -245,7 +261,7 @@ impl Databases {
             Some(inode) => inodes.insert(key.to_vec(), inode),
             None => inodes.remove(key),
         };
-        if before != found {
+        if before != found && !self.is_withheld.load(SeqCst) {
             let path = (self.directory.clone(), OsStr::from_bytes(key).into());
             self.published.send_modify(|paths| match found {
                 Some(_) => drop(paths.insert(path)),

@@ -101,6 +101,11 @@ pub(crate) fn now() -> u64 {
     since.as_nanos().try_into().unwrap_or(u64::MAX)
 }
 
+/// The time of a version that loses to all that exist already: early in 1970, and the earlier the later it is made.
+pub(crate) fn merge_time() -> u64 {
+    (u64::MAX - now()) / 1_000_000
+}
+
 pub(crate) fn join(parent: &[u8], name: &[u8]) -> Key {
     match parent {
         [] => name.to_vec(),

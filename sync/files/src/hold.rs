@@ -1,6 +1,7 @@
 //! Waits until the other nodes have this node's changes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,7 @@ use bincode::{Decode, Encode};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::entry::Key;
 use crate::lag::CopyWait;
 use crate::report::ProblemKind;
 use crate::tree::Tree;
@@ -26,7 +28,7 @@ const READ_HOLD_MAX: Duration = Duration::from_secs(5);
 const RECONNECT_WAIT: Duration = Duration::from_secs(2);
 /// How long a response waits for a file that was closed, but that another process is writing again, ...
 const REWRITE_WAIT: Duration = Duration::from_secs(1);
-/// ... and how long after its first write for a file that is still open.
+/// ... and how long after its first write for a file that is still open. Either is then copied as it is.
 const CLOSE_WAIT: Duration = Duration::from_millis(250);
 /// Deletions that go on for this long after a response are not only its request's.
 const PURGE_WAIT: Duration = Duration::from_millis(250);
@@ -83,6 +85,21 @@ pub(crate) struct Follower {
     pub(crate) skipped_until: Option<Instant>,
 }
 
+/// A response that waits.
+pub(crate) struct Held<'a> {
+    sent: Instant,
+    started: Instant,
+    members: &'a watch::Receiver<Members>,
+    /// The position that the other nodes must reach, once it is known.
+    position: Option<u64>,
+}
+
+impl Held<'_> {
+    fn is_late(&self) -> bool {
+        self.started.elapsed() >= WRITE_HOLD_MAX
+    }
+}
+
 impl Follower {
     pub(crate) fn is_expected(&self) -> bool {
         self.is_awaited
@@ -99,7 +116,7 @@ impl Tree {
     }
 
     pub(crate) async fn hold(
-        &self,
+        self: &Arc<Self>,
         sent: Instant,
         is_write: bool,
         members: &watch::Receiver<Members>,
@@ -107,53 +124,75 @@ impl Tree {
         if self.is_untouched(earliest(sent), is_write) {
             return Outcome::Replicated;
         }
-        let (mut target, started) = (None, Instant::now());
-        let is_late = || started.elapsed() >= WRITE_HOLD_MAX;
+        let started = Instant::now();
+        let mut held = Held {
+            sent,
+            started,
+            members,
+            position: None,
+        };
         let mut is_recorded = true;
         let waiting = async {
+            if is_write && self.is_unwatched.load(Relaxed) && self.is_scanned() {
+                is_recorded = self.scan_unwatched().await;
+            }
             let ticket = self.watcher.demand(is_write.then_some(sent));
             let is_unrelated = |purge: Purge| {
                 purge.last_ticket > ticket && purge.last > started + PURGE_WAIT
                     || !is_write && purge.first < earliest(sent)
             };
             let gives_up = || self.watcher.purge(ticket).is_some_and(is_unrelated);
-            is_recorded = self.await_ticket(ticket, gives_up).await;
+            is_recorded &= self.await_ticket(ticket, gives_up).await;
             if !self.is_scanned() {
                 return Outcome::Isolated;
             }
-            is_recorded &= self.await_writers(sent, is_write).await;
-            let own = self.progress.borrow().own_change;
-            let Some((position, _)) = own.filter(|own| own.1 >= earliest(sent)) else {
-                return Outcome::Replicated;
-            };
-            target = Some(position);
-            let mut progress = self.progress.subscribe();
-            let mut wait = CopyWait::new(position, sent);
-            loop {
-                let current = members.borrow().clone();
-                wait.advance(self, &current);
-                let outcome =
-                    (progress.borrow_and_update()).outcome_at(position, sent, is_late(), &current);
-                if let Some(outcome) = outcome {
-                    return outcome;
-                }
-                let _ = timeout(POLL, progress.changed()).await;
+            let open = self.await_writers(sent, is_write).await;
+            // The closed files come first, so that a peer's refusal of an open one is told from a real failure.
+            let outcome = self.await_own_changes(&mut held).await;
+            if open.is_empty() || outcome > Outcome::Pending {
+                outcome
+            } else if is_write {
+                outcome.max(self.copy_open_files(open, &mut held).await)
+            } else {
+                Outcome::Pending
             }
         };
         let outcome = timeout(limit(is_write), waiting).await;
-        if let Some(position) = target.filter(|_| is_late()) {
+        if let Some(position) = held.position.filter(|_| held.is_late()) {
             self.stop_awaiting(position);
         }
         if self.progress.borrow().wiped >= Some(sent) {
             return Outcome::Unknown;
         }
         let outcome = outcome.unwrap_or(Outcome::Isolated);
-        let may_miss_files = self.is_unwatched.load(Relaxed)
-            || self.has_problem_since(ProblemKind::Unreadable, sent);
+        let may_miss_files = self.has_problem_since(ProblemKind::Unreadable, sent);
         let has_missed = !is_recorded || self.progress.borrow().missed >= Some(sent);
         match has_missed || is_write && may_miss_files {
             true => outcome.max(Outcome::Pending),
             false => outcome,
+        }
+    }
+
+    /// Waits until the other nodes have the changes that this node has recorded since the request was sent.
+    pub(crate) async fn await_own_changes(&self, held: &mut Held<'_>) -> Outcome {
+        let (sent, members) = (held.sent, held.members);
+        let own = self.progress.borrow().own_change;
+        let Some((position, _)) = own.filter(|own| own.1 >= earliest(sent)) else {
+            return Outcome::Replicated;
+        };
+        held.position = Some(position);
+        let mut progress = self.progress.subscribe();
+        let mut wait = CopyWait::new(position, sent);
+        loop {
+            let current = members.borrow().clone();
+            wait.advance(self, &current);
+            let is_late = held.is_late();
+            let outcome =
+                (progress.borrow_and_update()).outcome_at(position, sent, is_late, &current);
+            if let Some(outcome) = outcome {
+                return outcome;
+            }
+            let _ = timeout(POLL, progress.changed()).await;
         }
     }
 
@@ -162,9 +201,9 @@ impl Tree {
         self.await_ticket(self.watcher.demand(None), || false).await
     }
 
-    /// Waits for the files that the scanner has postponed, and that the request may have written. Returns `false` if
-    /// one of them is still being written.
-    pub(crate) async fn await_writers(&self, sent: Instant, is_write: bool) -> bool {
+    /// Waits for the files that the scanner has postponed, and that the request may have written. Returns those that
+    /// are still being written.
+    pub(crate) async fn await_writers(&self, sent: Instant, is_write: bool) -> Vec<Key> {
         let asked = Instant::now();
         let deadline = |events: &Unrecorded, closed: Option<Instant>| match closed {
             _ if events.first > asked => None,
@@ -181,13 +220,24 @@ impl Tree {
                 let deadline = deadline(events, events.closed.filter(|_| !is_database))?;
                 // Without page replication, a database is never replicated, so waiting is useless.
                 let is_futile = is_database && !self.databases.are_replicated;
-                Some(if is_futile { asked } else { deadline })
+                let stays_open = events.closed.is_none() && self.watcher.stays_open(key);
+                Some((
+                    key,
+                    if is_futile || stays_open {
+                        asked
+                    } else {
+                        deadline
+                    },
+                ))
             });
-            match deadlines.max() {
-                None => return true,
-                Some(deadline) if deadline <= Instant::now() => return false,
-                Some(_) => sleep(FILE_POLL).await,
+            let deadlines = Vec::from_iter(deadlines);
+            if deadlines
+                .iter()
+                .all(|(_, deadline)| *deadline <= Instant::now())
+            {
+                return deadlines.into_iter().map(|(key, _)| key.clone()).collect();
             }
+            sleep(FILE_POLL).await;
             self.watcher.demand(None);
         }
     }

@@ -20,7 +20,7 @@ use crate::entry::{Entry, Key, now};
 use crate::root::Stat;
 
 /// The name carries the version of the format.
-const FILE: &str = "index.1.redb";
+pub(crate) const FILE: &str = "index.1.redb";
 const RECORDS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("records");
 const FEED: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("feed");
 const SUMMARY: TableDefinition<'_, (), &[u8]> = TableDefinition::new("summary");

@@ -80,6 +80,7 @@ impl Tree {
         if self.ignore.covers(key) {
             return Ok(());
         }
+        self.make_way(key, entry)?;
         for _ in 0..ATTEMPTS {
             let mut index = self.index();
             let record = index.get(key)?;
@@ -265,7 +266,7 @@ impl Tree {
                     return Err(Errno::NOTDIR.into());
                 }
                 Some(stat) => {
-                    self.conflicts.keep(parent, &place, &stat, false)?;
+                    self.conflicts.keep(parent, &place, &stat, None)?;
                     fs::unlinkat(&place.parent, place.name, AtFlags::empty())?;
                 }
                 None => {}
@@ -311,13 +312,16 @@ impl Tree {
     /// A full trash must not stop replication, but the loser of a conflict may be the only copy.
     fn keep(&self, key: &[u8], place: &Place<'_>, old: &Record, new: &Entry) -> io::Result<()> {
         let (directory, stat) = (&self.name, old.stat.unwrap_or_default());
+        if old.entry.is_provisional() {
+            return self.set_aside(key, place, &stat);
+        }
         let path = display(key);
         if !new.descends_from(&old.entry) {
             info!(directory, path, "keeping the loser of a conflict");
-            return self.conflicts.keep(key, place, &stat, false);
+            return self.conflicts.keep(key, place, &stat, None);
         }
-        let is_deleted = !new.content.has_data();
-        if let Err(error) = self.trash.keep(key, place, &stat, is_deleted) {
+        let deleted = (!new.content.has_data()).then_some(new.stamp.time);
+        if let Err(error) = self.trash.keep(key, place, &stat, deleted) {
             debug!(directory, path, %error, "cannot use the trash");
         }
         Ok(())

@@ -5,15 +5,17 @@
 //!
 //! - `entry`, `index`, `journal`: the versions of a path, and their storage.
 //! - `watcher`, `scanner`, `scan`, `writers`, `maintenance`: find this node's changes.
+//! - `added`: a directory that becomes replicated in a running cluster.
 //! - `wipes`: distinguishes deletions from lost storage.
 //! - `source`, `follower`, `transfer`, `install`: move versions between nodes and apply them.
 //! - `peers`, `calls`, `wire`, `codec`: connections and messages.
-//! - `hold`, `catch_up`: the waits of a response, and of a starting node.
+//! - `hold`, `unclosed`, `catch_up`: the waits of a response, and of a starting node.
 //! - `lag`, `storage`: nodes that are too slow to be waited for, and file systems that take no files.
 //! - `root`, `ignore`, `databases`, `owners`: safe access to paths, and which of them are left alone.
 //! - `kept`, `versions`, `verify`, `archive`, `continuous`, `chunked`, `report`: the trash, conflicts and the operator's commands.
 //! - `mirror`: applies another cluster's continuous backup.
 
+mod added;
 mod archive;
 mod calls;
 mod catch_up;
@@ -47,6 +49,7 @@ mod storage;
 mod tests;
 mod transfer;
 mod tree;
+mod unclosed;
 mod verify;
 mod versions;
 mod watcher;
@@ -68,6 +71,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+pub use added::{Added, OwnFiles, list_copy};
 #[doc(hidden)]
 pub use archive::Gap;
 pub use archive::{Archive, FilesRestored, SqliteAccess};
@@ -154,8 +158,11 @@ pub struct Config {
     pub warns_of_databases: bool,
     /// The size of each directory's trash in bytes. Default: 1 GiB.
     pub trash_max: u64,
-    /// Whether a mass deletion is replicated although no request or job accounts for it. Default: false.
+    /// Whether a mass deletion is replicated although no request or job accounts for it. Default: true.
     pub replicates_wipes: bool,
+    /// Whether the node has run before, so that a directory without an index was added to its settings. The caller must
+    /// settle those: see [`Directories::added`]. Otherwise their files are merged with the cluster's. Default: false.
+    pub has_run_before: bool,
     /// How long responses and queries wait for further copies of a file, once it has the one that makes it durable.
     /// Default: 20 s.
     pub lag_max: Duration,
@@ -174,7 +181,8 @@ impl Config {
             database: None,
             warns_of_databases: true,
             trash_max: 1 << 30,
-            replicates_wipes: false,
+            replicates_wipes: true,
+            has_run_before: false,
             lag_max: Duration::from_secs(20),
             is_never_rolled_back: |_| Ok(false),
         }
@@ -310,6 +318,7 @@ impl Directories {
     }
 
     /// Waits, for a bounded time, until the other nodes have the files that this node's app has closed since `sent`.
+    /// A write also waits for what has been written to open files.
     pub async fn hold_here(&self, sent: Instant, is_write: bool) -> Outcome {
         if self.is_untouched(hold::earliest(sent), is_write) {
             return Outcome::Replicated;

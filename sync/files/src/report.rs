@@ -138,7 +138,9 @@ impl ProblemKind {
             Self::Full => "there is no space for other nodes' files",
             Self::Unwritable => "other nodes' changes cannot be applied",
             Self::Unreadable => "unreadable paths are not replicated",
-            Self::Unwatched => "changes are found late, and responses do not wait for them",
+            Self::Unwatched => {
+                "changes are found only by scans, which delay the responses to writes"
+            }
             Self::Special => "special files are not replicated",
             Self::Database => "SQLite databases are not replicated",
             Self::Peer => "files are not replicated to every node",
@@ -248,7 +250,12 @@ impl Directories {
             Link::Down(cause) => Some(format!("{node}: {cause}")),
             Link::Up(_) | Link::Unsupported => None,
         });
-        found.push((ProblemKind::Peer, peers.collect()));
+        let mut peers = Vec::from_iter(peers);
+        if peers.is_empty() && tree.addition.is_waiting() {
+            let cause = "it waits for the files of the node that was the writer when it was added";
+            peers.push(line(b"", cause));
+        }
+        found.push((ProblemKind::Peer, peers));
         let found = found.into_iter().filter(|(_, lines)| !lines.is_empty());
         let problems = found.map(|(kind, lines)| DirectoryProblem {
             kind,

@@ -8,7 +8,7 @@ use std::time::Instant;
 use rustix::fs::{AtFlags, Dir, FileType, FlockOperation, SeekFrom};
 use rustix::io::Errno;
 
-use crate::entry::{Content, Entry, Key, join, now};
+use crate::entry::{Content, Entry, Key, join, merge_time, now};
 use crate::ignore::STAGING_PREFIX;
 use crate::index::Record;
 use crate::report::ProblemKind;
@@ -29,6 +29,8 @@ pub(crate) enum Reason {
     Write,
     /// Like `Write`, but the file has been open for so long that it is recorded as it is.
     Overdue,
+    /// Like `Overdue`, because a response waits for it. A large file or a rewrite under a lock is still postponed.
+    Demand,
     /// The file's content may be corrupt.
     Doubt,
 }
@@ -51,7 +53,7 @@ impl Tree {
         reason: Reason,
         is_recorded: &mut bool,
     ) -> io::Result<Option<Stat>> {
-        let is_written = matches!(reason, Reason::Write | Reason::Overdue);
+        let is_written = matches!(reason, Reason::Write | Reason::Overdue | Reason::Demand);
         let is_start = matches!(reason, Reason::Start | Reason::Merge);
         let place = self.root.place(key)?;
         let stat = place.as_ref().map_or(Ok(None), Place::stat)?;
@@ -86,9 +88,12 @@ impl Tree {
             return Ok(None);
         };
         let previous = record.as_ref().map(|record| &record.entry);
+        let is_forced = reason == Reason::Overdue
+            || reason == Reason::Demand && self.admits_open(key, stat.size);
         let is_open = || {
             // A write sets both times. If they differ, the app has gone on to set the file's attributes.
-            let has_writer = stat.modified == stat.changed && self.watcher.is_open(key);
+            let has_writer =
+                !is_forced && stat.modified == stat.changed && self.watcher.is_open(key);
             // One writer's close may follow the next one's truncation.
             let is_truncated = stat.size == 0 && previous.is_some_and(|it| it.content.size() > 0);
             reason != Reason::Overdue && (has_writer || is_truncated && is_rewritten(&place))
@@ -126,7 +131,7 @@ impl Tree {
         let is_whole = !stat.kind().is_file() || content.size() == stat.size;
         let is_unchanged = is_whole && is_finished && self.root.stat_of(key)? == Some(stat);
         // A growing file is copied up to the length that was read.
-        let may_grow = is_whole && (reason == Reason::Overdue || !is_unchanged && is_appended());
+        let may_grow = is_whole && (is_forced || !is_unchanged && is_appended());
         let mut index = self.index();
         let current = self.root.stat_of(key)?;
         let is_prefix = current.is_some_and(|now| now.inode == stat.inode && now.size >= stat.size);
@@ -178,9 +183,13 @@ impl Tree {
             self.publish(&mut index, key, entry, Some(stat))?;
             return Ok(current);
         }
+        if self.addition.is_provisional(previous, is_start) {
+            // The new entry has the provisional stamp.
+            self.publish(&mut index, key, entry, Some(stat))?;
+            return Ok(current);
+        }
         let time = match reason {
-            // Early in 1970, and the earlier the later the directory is merged.
-            Reason::Merge if previous.is_none() => (u64::MAX - now()) / 1_000_000,
+            Reason::Merge if previous.is_none() => merge_time(),
             _ if is_start => stat.modified.min(stat.changed).max(1).unsigned_abs() - 1,
             _ => u64::MAX,
         };
@@ -276,6 +285,9 @@ impl Tree {
         if let Some(record) = index.get(key)?
             && self.is_missing(key, &record)
         {
+            if (self.addition).is_provisional(Some(&record.entry), !self.is_scanned()) {
+                return self.drop_record(&mut index, key);
+            }
             let entry = Entry::default().succeeding(Some(&record.entry), self.stamp(time));
             self.publish(&mut index, key, entry, None)?;
             self.record_own_change(&index);

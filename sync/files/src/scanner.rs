@@ -80,6 +80,7 @@ fn start(tree: &Tree) -> io::Result<()> {
     tree.journal.lock().recovered = Default::default();
     // The time of these deletions is unknown, so they lose to every concurrent change.
     tree.record_deletions_below(b"", 0)?;
+    tree.begin_addition()?;
     tree.sessions.send_replace(tree.stop.child_token());
     Ok(())
 }
@@ -164,6 +165,7 @@ fn record(
     let known = tree.index().get(key)?;
     let reason = match &known {
         _ if change.is_overdue => Reason::Overdue,
+        _ if change.is_demanded => Reason::Demand,
         _ if change.is_written => Reason::Write,
         Some(known) if known.is_owed => Reason::Doubt,
         _ => Reason::Event,

@@ -118,6 +118,9 @@ fn next_offer(tree: &Tree, position: u64) -> io::Result<(Offer, bool)> {
     let (records, mut end) = index.after(position)?;
     let (mut entries, mut bytes) = (Vec::with_capacity(records.len().min(PAGE)), 0);
     for (key, record) in records {
+        if record.entry.is_provisional() {
+            continue;
+        }
         bytes += record.entry.content.size();
         if !tree.ignore.covers(&key) {
             entries.push((key, record.entry));
@@ -150,7 +153,11 @@ fn reoffer(tree: &Tree, key: &[u8], offered: &Entry) -> io::Result<()> {
     if let Some(mut record) = index.get(key)?.filter(|record| record.entry == *offered) {
         record.is_owed = true;
         index.set(key, Some(record))?;
-        tree.watcher.touch(key, false);
+        if tree.watcher.stays_open(key) {
+            tree.watcher.demand_open(key);
+        } else {
+            tree.watcher.touch(key, false);
+        }
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::Config;
+use crate::added::Addition;
 use crate::archive::Settings;
 use crate::churn::Churn;
 use crate::databases::{DatabasePaths, Databases};
@@ -27,6 +28,7 @@ use crate::owners::Owners;
 use crate::report::ProblemKind;
 use crate::root::{Root, Stat};
 use crate::storage::Storage;
+use crate::unclosed::Unclosed;
 use crate::watcher::Watcher;
 use crate::wipes::Wipes;
 use crate::writers::Displaced;
@@ -52,6 +54,8 @@ pub(crate) struct Tree {
     pub(crate) trash: VersionStore,
     pub(crate) conflicts: VersionStore,
     pub(crate) wipes: Wipes,
+    pub(crate) addition: Addition,
+    pub(crate) unclosed: Unclosed,
     /// Oldest first. Locked after `index`.
     pub(crate) displaced: Mutex<Vec<Displaced>>,
     /// When a peer's version of each file was last refused, because a process was writing it.
@@ -107,6 +111,7 @@ impl Tree {
         let state = config.state_dir.join(name);
         let mut private = std::fs::DirBuilder::new();
         private.recursive(true).mode(0o700).create(&state)?;
+        let addition = Addition::open(&state, config.has_run_before)?;
         let (store, mut index) = Store::open(&state)?;
         let mut patterns = config.ignore.clone();
         // Differs from what older agents have stored, which skipped the directories that these patterns match.
@@ -120,6 +125,9 @@ impl Tree {
         let sessions = CancellationToken::new();
         sessions.cancel();
         let databases = Arc::new(Databases::new(name, &root, config, databases, archiving));
+        if !addition.is_settled() {
+            databases.withhold();
+        }
         Ok(Self {
             name: name.to_owned(),
             root,
@@ -130,6 +138,8 @@ impl Tree {
             trash: VersionStore::open(state.join("trash"), Some(config.trash_max))?,
             conflicts: VersionStore::open(state.join("conflicts"), None)?,
             wipes: Wipes::new(config),
+            addition,
+            unclosed: Unclosed::default(),
             displaced: Mutex::default(),
             busy: Mutex::default(),
             journal: Mutex::new(Journal::open(&state)),
@@ -189,6 +199,14 @@ impl Tree {
         self.journal.lock().append(key, &entry);
         index.append(key, entry, stat)?;
         self.head.send_replace(index.summary.head);
+        self.totals
+            .send_replace((index.summary.files, index.summary.bytes));
+        Ok(())
+    }
+
+    /// Forgets a path, and tells no peer.
+    pub(crate) fn drop_record(&self, index: &mut Index, key: &[u8]) -> io::Result<()> {
+        index.set(key, None)?;
         self.totals
             .send_replace((index.summary.files, index.summary.bytes));
         Ok(())

@@ -82,7 +82,7 @@ impl Directories {
             if let Ok(key) = version_store.key(id) {
                 return tree.restore(version_store, id, &key).map(|()| 1);
             } else if kept == Kept::Trash {
-                restored += tree.undo_deletions(id)? + u64::from(tree.dismiss_emptied(Some(id)));
+                restored += tree.undo_deletions(id)?;
             }
         }
         Ok(restored)
@@ -104,6 +104,10 @@ impl Tree {
     fn undo_deletions(&self, time: u64) -> io::Result<u64> {
         let mut restored = 0;
         for (id, _) in self.trash.versions() {
+            // The node on which the files were deleted has only their older versions.
+            if !self.trash.is_of_deletion(id, time) {
+                continue;
+            }
             let Ok(key) = self.trash.key(id) else {
                 continue;
             };

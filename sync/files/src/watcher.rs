@@ -61,6 +61,8 @@ pub(crate) struct Change {
     pub(crate) is_only_created: bool,
     /// The file has been open for so long that it is copied as it is.
     pub(crate) is_overdue: bool,
+    /// A response waits for what has been written, although the file may be open.
+    pub(crate) is_demanded: bool,
     /// A directory has appeared, with unknown contents.
     pub(crate) is_tree: bool,
 }
@@ -133,6 +135,8 @@ struct Writes {
     first: Instant,
     last: Instant,
     is_probed: bool,
+    /// A response has waited in vain for the file to be closed.
+    stays_open: bool,
 }
 
 impl Watcher {
@@ -238,6 +242,22 @@ impl Watcher {
             self.wake.notify_one();
         }
         state.ticket
+    }
+
+    /// Has the scanner record a file as it is, even if it is open.
+    pub(crate) fn demand_open(&self, key: &[u8]) {
+        let mut state = self.read();
+        if let Some(writes) = state.open.get_mut(key) {
+            writes.stays_open = true;
+        }
+        let change = state.change(key.to_vec());
+        (change.is_demanded, change.is_only_created) = (true, false);
+        self.wake.notify_one();
+    }
+
+    /// Whether the file has been demanded, and not closed since.
+    pub(crate) fn stays_open(&self, key: &[u8]) -> bool {
+        (self.state.lock().open.get(key)).is_some_and(|writes| writes.stays_open)
     }
 
     /// Queues a path for the scanner.
@@ -501,6 +521,7 @@ impl State {
                 first: now,
                 last: now,
                 is_probed: !needs_probe,
+                stays_open: false,
             };
             self.open.entry(key).or_insert(writes).last = now;
         }

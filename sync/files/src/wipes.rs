@@ -1,7 +1,10 @@
 //! Distinguishes deletions from lost storage.
 //!
-//! Deletions are recorded only once their burst has ended. If the burst has emptied the directory, and neither a write
-//! request nor a job accounts for it, the node forgets its index instead, and so fetches the files again.
+//! Deletions are recorded only once their burst has ended. So the removal of the directory itself replicates none of
+//! them, and one restore undoes a whole burst. A burst that has emptied the directory is replicated and reported.
+//!
+//! Without [`Config::replicates_wipes`], a write request or a job must account for such a burst. Otherwise the node
+//! forgets its index instead, and so fetches the files again.
 //!
 //! A directory is emptied when five or more files vanish in one burst, at most one is left for every ten that
 //! vanished, and at most two of those are neither hidden at the top nor written again meanwhile.
@@ -208,7 +211,7 @@ impl Burst {
             info!(directory, files, id, "replicating a mass deletion");
             tree.wipes.reported.store(id, Relaxed);
             let cause = format!(
-                "{files} files were deleted at once; `basic-agent directories trash --restore {id}` undoes that"
+                "{files} files were deleted at once; `basic-agent directories trash --restore {id}` brings back those that other nodes had"
             );
             tree.report(ProblemKind::Emptied, b"", Some(cause));
         }

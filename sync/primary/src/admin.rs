@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use basic_sql::{
-    Code, Consent, Difference, Error, Failover, Omission, Outcome, Override, Plan, Report,
-    Restored, State, Verification,
+    Code, Consent, Difference, Error, Failover, Omission, Outcome, Plan, Report, Restored, State,
+    Verification,
 };
 use basic_writer::frame::read;
 use futures_util::future::join_all;
@@ -236,20 +236,18 @@ impl basic_sql::Primary for Primary {
         plan.problems = session.warnings().await?;
         let mut others = session.databases().await?;
         others.remove(self.0.config.endpoint().name);
-        let message = "these databases are replicated, but backups and `verify` leave them out";
-        let next = "back them up with the engine's dump program";
+        let message = "these databases are replicated and backed up, but `verify` leaves them out";
+        let next = "to compare them, use the engine's own tools";
         plan.problems
             .extend(engine::advice(&Vec::from_iter(others), message, next));
         Ok(plan)
     }
 
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the released function is an operator's request"
-    )]
-    async fn set_writer(&self, node: &str) -> Result<()> {
-        self.change_writer(node, Consent::Override(Override::by_operator()))
-            .await
+    fn may_hold_only_copy(&self, node: &str) -> bool {
+        let view = self.view();
+        let is_member = view.membership.others.contains_key(node);
+        (view.config.has_server() || view.config.has_files())
+            && basic_writer::may_hold_only_copy(node, is_member, &view.quorum, &view.reports)
     }
 
     fn successors(&self) -> Vec<String> {

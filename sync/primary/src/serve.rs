@@ -94,6 +94,7 @@ impl Primary {
                     write(&mut stream, &self.checksums(&applied).await).await
                 }
                 (_, None) => crate::pages::serve(self.0.store.clone(), stream).await,
+                (Purpose::ExactCopy, _) => self.send_copy(stream).await,
                 (Purpose::Snapshot, Some(engine)) => {
                     let tool = engine.snapshot(port).ok_or(io::ErrorKind::NotFound)?;
                     let mut running = tool

@@ -263,7 +263,7 @@ def test_status_and_the_dashboard_follow_a_failover_and_an_outage(cluster, site,
         ui.button("English").click()
 
     site.configure(cluster, interval="1h")
-    cluster.start(*ITEMS, require_majority=True)
+    cluster.start(*ITEMS)
     writer, second, last = cluster.roles()
     wait_status(last, "data: 1 host may fail without losing a commit; the newest backup is")
     ui.open(last)
@@ -343,7 +343,7 @@ def test_a_merge_that_cannot_fill_an_empty_database_fails(cluster):
     node.db.sql("DROP ROLE IF EXISTS reader", "CREATE ROLE reader")
     cluster.start(*ITEMS, "GRANT SELECT ON items TO reader", nodes=1, topology="shared")
     node.cli("backup --output", backup)
-    assert node.cli("restore", backup).startswith("THE DATABASE WAS NOT RESTORED")
+    assert "would skip the database" in node.cli("restore", backup, code=1)
     destroy([node])
     node.db.sql("DROP ROLE reader")
     start_without_tables(cluster)

@@ -93,7 +93,7 @@ def psql(machine, statement, database="postgres"):
 
 
 def join(machine, token):
-    set_up(machine, detect(machine, f"join {token}"))
+    set_up(machine, detect(machine, "join", token=token))
 
 
 def recover(machine, key, flags=""):
@@ -302,7 +302,8 @@ def test_a_failed_recovery_leaves_the_host_as_it_was(boot, engine):
 @pytest.mark.engines("sqlite")
 def test_a_node_that_was_set_up_by_hand_returns_with_its_owners(boot, engine):
     old, new = prepare(boot, engine, owner="ledger")
-    set_up(old, f"{BY_HAND} --id n1 --database sqlite:/srv/ledger/ledger.db {SCHEDULED}")
+    database = "--database sqlite:/srv/ledger/ledger.db --topology per-node"
+    set_up(old, f"{BY_HAND} --id n1 {database} {SCHEDULED}")
     assert_backs_up(old)
     lose(old, new)
     new.sh("systemctl start ledger")

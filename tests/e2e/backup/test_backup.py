@@ -18,7 +18,7 @@ from harness.engines import OWN_PREFIX, SERVERS
 from harness.nodes import AGENT, ITEMS
 from harness.steps.backups import destroy, start_without_tables
 from harness.steps.directories import replicate
-from harness.support import REPOSITORY, request, run, wait
+from harness.support import REPOSITORY, request, wait
 
 MANUAL = [
     REPOSITORY / f"agent/docs/{page}.md"
@@ -92,6 +92,12 @@ def example(heading, language, paths):
     return text
 
 
+def omitted_by(node, words, *arguments, code):
+    """What a command reports as omitted. After a failure, its remarks follow the JSON."""
+    said = node.cli(words, *arguments, "--json", code=code)
+    return json.JSONDecoder().raw_decode(said)[0]["omitted"]
+
+
 def with_directories(nodes):
     for node in nodes:
         replicate(node)
@@ -120,7 +126,6 @@ def next_id(node):
 def test_the_manual_recovers_a_django_site(cluster, directory):
     first, pair, mount = cluster[0], cluster[:2], directory / "mount"
     paths = {"/etc/basic-agent": directory, "/mnt/backups": mount}
-    run("sh", "-c", example("Schedule backups", "sh", paths).removeprefix("sudo "))
     first.settings |= tomllib.loads(example("Schedule backups", "toml", paths))
     project = Project(directory / "project", first.db)
     project.migrate(first, MODELS)
@@ -131,7 +136,7 @@ def test_the_manual_recovers_a_django_site(cluster, directory):
     sqlite(first.files / "cache/index.db", "CREATE TABLE words AS SELECT 'tea'")
     project.serve(first)
     first.settings["backup"]["interval"] = "2s"
-    cluster.start(nodes=1, require_majority=True)
+    cluster.start(nodes=1)
     Admin(first).submit(first, "auth/group/add/", name="editors")
     request(first.api, "/v1/data/notes/1", {"n": 1}, method="PUT").expect(200)
     request(first.api, "/v1/config/web/db.env?secret=true", "PW=1", method="PUT").expect(201)
@@ -144,6 +149,8 @@ def test_the_manual_recovers_a_django_site(cluster, directory):
     schedule = first.get("/v1/backups").json()
     assert (schedule["keep"], schedule["encrypted"], schedule["last_failure"]) == (7, True, None)
     assert schedule["files"][0]["omitted"] == []
+    (directory / "backup.key").write_text(first.cli("backup recovery-key"))
+    (directory / "backup.key").chmod(0o600)
 
     destroy(pair)
     first.settings["backup"]["interval"] = "1day"
@@ -154,7 +161,7 @@ def test_the_manual_recovers_a_django_site(cluster, directory):
     _, *command = example("Recovery by hand", "sh", paths).split()
     assert "access tokens" in json.loads(first.cli("", *command, "--json"))["omitted"][0]
     project.serve(pair[1])
-    pair[1].start(require_majority=True)
+    pair[1].start()
     cluster.wait_ready(pair)
     for node in pair:
         wait(Admin, node).sees(pair, "editors")
@@ -198,7 +205,8 @@ def test_any_restore_fills_only_a_database_without_tables_completely(cluster, mo
     cluster.start(*ITEMS, *UNREPLICATED, nodes=1, exclude=["roles"])
     node.cli("backup --output", backup)
     node.db.sql("DELETE FROM roles")
-    assert len(json.loads(node.cli("restore --json", mode, backup))["omitted"]) == 1
+    # Only --merge names the choice to skip rows.
+    assert len(omitted_by(node, "restore", mode, backup, code=int(mode != "--merge"))) == 1
     assert node.db.sql("SELECT * FROM roles") == []
     destroy([node])
     start_without_tables(cluster)
@@ -206,11 +214,39 @@ def test_any_restore_fills_only_a_database_without_tables_completely(cluster, mo
     assert len(node.db.sql("SELECT * FROM roles, names")) == 2
 
 
+@pytest.mark.one_engine
+def test_a_restore_without_a_mode_refuses_to_skip_anything(cluster):
+    node, backup = cluster[0], cluster.directory / "all.backup"
+    photo = cluster.directory / "photo.backup"
+    with_directories([node])
+    cluster.start(*ITEMS, nodes=1)
+    node.cli("backup --output", backup)
+    (node.files / "photo").write_text("old")
+    wait(lambda: node.get("/v1/directories").json()["nodes"][0]["directories"][0]["files"] == 1)
+    node.cli("backup --output", photo)
+    (node.files / "photo").write_text("new")
+    node.db.sql("DELETE FROM items")
+    audit = node.get("/v1/audit").json()
+
+    assert "would skip any file of the directory" in node.cli("restore", photo, code=1)
+    (node.files / "photo").unlink()
+    wait(lambda: "would skip the database" in node.cli("restore", backup, code=1))
+    assert node.get("/v1/audit").json() == audit
+    assert omitted_by(node, "restore --merge", backup, code=0)[0].startswith("the database")
+    assert node.db.sql("SELECT * FROM items") == []
+
+    destroy([node])
+    start_without_tables(cluster)
+    node.cli("restore", photo)
+    cluster.wait_items([node], apple=1, pear=2)
+    assert (node.files / "photo").read_text() == "old"
+
+
 @pytest.mark.ci_engine("sqlite")
 def test_a_cluster_with_data_is_replaced_only_by_force(cluster):
     backup = cluster.directory / "all.backup"
     with_directories(cluster)
-    cluster.start(*ITEMS, require_majority=True)
+    cluster.start(*ITEMS)
     writer, other, _ = cluster.roles()
     (writer.files / "photo").write_text("old")
     used = delete_newest_item(writer)
@@ -254,10 +290,10 @@ def test_without_a_dump_the_rows_return_and_the_rest_is_named(cluster, engine, m
         node.settings["database"]["url"] = node.db.url_as("agent:secret")
     with monkeypatch.context() as patch:
         patch.setenv("PATH", str(cluster.directory))
-        node.start(exclude=["scratch"])
+        node.start(exclude=["roles", "scratch"])
     node.wait_state("ready")
     used = delete_newest_item(node)
-    [omitted] = json.loads(node.cli("backup --json --output", backup))["omitted"]
+    [omitted] = omitted_by(node, "backup --output", backup, code=1)
     assert all(word in omitted for word in ("table roles", "table scratch", "view names", "dump"))
 
     destroy([node])
@@ -297,7 +333,7 @@ def test_a_rejected_dump_changes_nothing(cluster, engine):
     assert "ERROR" in node.cli("restore --all", backup, code=1)
     node.get("/v1/data/notes/1").expect(404)
     assert "items" not in node.db.schema()
-    assert "ERROR" in node.cli("restore --as-new", backup, code=None)
+    assert "ERROR" in node.cli("restore --as-new", backup, code=1)
     cluster.wait_items([node], apple=1, pear=2)
 
 
@@ -312,7 +348,7 @@ def test_bad_input_changes_nothing(agents, directory):
         file.write_text(file.name * 32)
     agents.start(nodes=1)
     request(node.api, "/v1/config/web/db.env?secret=true", "PW=1", method="PUT").expect(201)
-    [omitted] = json.loads(node.cli("backup --json --key-file", key, "-o", backup))["omitted"]
+    [omitted] = omitted_by(node, "backup --key-file", key, "-o", backup, code=1)
     assert "uploads/upload.db" in omitted
 
     def refusal(file=backup, key=key, code=1):

@@ -99,7 +99,9 @@ def test_old_hosts_learn_from_the_recovered_one_and_new_hosts_join_it(primary, d
     joiner = others[0]
     joiner.stop()
     token = first.cli("token").strip()
-    assert "separated by a recovery" in joiner.cli("join", token, code=1)
+    assert "separated by a recovery" in joiner.cli(
+        "join", code=1, env={"BASIC_AGENT_JOIN_TOKEN": token}
+    )
     shutil.rmtree(joiner.data)
     for file in joiner.db.path.parent.glob(f"{joiner.db.path.name}*"):
         file.unlink()

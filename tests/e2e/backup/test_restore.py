@@ -97,7 +97,7 @@ def test_each_commit_during_a_rollback_is_in_the_result_or_the_saved_copy(manage
 
     with repeating(sell, sell) as progress:
         progress()
-        assert host.cli("restore", backup).startswith("THE DATABASE WAS NOT RESTORED")
+        assert "would skip the database" in host.cli("restore", backup, code=1)
         host.cli("restore --as-new --delete-newer", backup)
         progress()
     result = set(host.db.column("SELECT ref FROM orders"))
@@ -163,19 +163,3 @@ def test_status_reports_backups_that_have_stopped_with_their_node(agents, direct
     first.settings["backup"] = {"dir": str(directory / "backups")}
     first.start()
     wait(lambda: "have stopped" not in second.cli("status"))
-
-
-@pytest.mark.engines("postgres")
-def test_a_database_that_every_backup_omits_is_a_finding(managed, directory):
-    host = managed[0]
-    host.settings["backup"] = {"dir": str(directory / "backups")}
-    managed.start(*DEPENDENT, "CREATE DATABASE queue", nodes=1)
-
-    def causes():
-        return [it["cause"] for it in host.findings() if it["kind"] == "backup-incomplete"]
-
-    wait(lambda: causes() == ["the database queue on the same server"])
-    host.settings["app"]["dismiss"] = causes()
-    host.write_config()
-    host.cli("reload")
-    assert causes() == []

@@ -22,12 +22,14 @@ from compatibility.services import (
     CRONTAB,
     DATABASE_DISK,
     JOURNAL,
+    MIRRORED_FILE,
     REPORT_SCRIPT,
     SCANS,
     api,
     digests,
     inventory,
     mount_database_disk,
+    snapshots,
     visit,
 )
 from harness.steps.systemd import detect, set_up
@@ -114,9 +116,44 @@ def operate(first, second):
     second.sh("systemctl stop basic-agent")
     first.write(REPORT_SCRIPT, "#!/bin/sh\necho the report\n")
     job = f"--set jobs.report.schedule=@yearly --set jobs.report.command={REPORT_SCRIPT}"
+    job += " --set jobs.report.user=root"
     said = first.sh(f"chmod 750 {REPORT_SCRIPT}; basic-agent configure {job} 2>&1")
     assert "follows when it returns" in said
     return {"proofs": proofs, "scans": scans}
+
+
+def listing(boot, at_boot):
+    """Like `boot`, and notes the change times of each host's files in `at_boot`."""
+
+    def boot_and_list(*arguments):
+        for machine in boot(*arguments):
+            at_boot[machine] = change_times(machine)
+            mount_database_disk(machine)
+        return list(at_boot)
+
+    return boot_and_list
+
+
+def test_record_a_site_with_passthrough_and_the_mirror(boot, directory, output):
+    at_boot = {}
+    with live_site(listing(boot, at_boot), directory, Nginx(), 2) as (_, machines):
+        first, second = machines
+        recorded = {"visit": visit(first), "originals": digests(first, ["/etc/nginx"])}
+        set_up(first, detect(first, "init", "--public=passthrough --mirror"))
+        join(second, first)
+        wait_settled(machines)
+        for text in "first", "second":
+            first.write(MIRRORED_FILE, text)
+            first.sh("basic-agent mirror --yes")
+            wait(second.sh, f"grep {text} {MIRRORED_FILE}")
+        recorded["snapshots"] = snapshots(first)
+        for machine in second, first:
+            machine.sh("systemctl stop basic-agent")
+        recorded["hosts"] = {
+            machine.name: archive(machine, times, output / f"mirror-{machine.name}.tar.gz")
+            for machine, times in at_boot.items()
+        }
+    (output / "mirror.json").write_text(json.dumps(recorded, indent=1) + "\n")
 
 
 @pytest.mark.parametrize(
@@ -126,21 +163,14 @@ def operate(first, second):
 )
 def test_record_a_public_site(boot, directory, output, site, count):
     at_boot = {}
-
-    def boot_and_list(*arguments):
-        for machine in boot(*arguments):
-            at_boot[machine] = change_times(machine)
-            mount_database_disk(machine)
-        return list(at_boot)
-
-    with live_site(boot_and_list, directory, site, count) as (_, machines):
+    with live_site(listing(boot, at_boot), directory, site, count) as (_, machines):
         first = machines[0]
         if site.has_python_app:
             first.write(CRONTAB, "0 3 29 2 * shop cd /srv/shop && python3 shop.py tidy\n")
             first.sh("systemctl start cron")
         before = digests(first, EDITED)
         recorded = {"visit": visit(first)}
-        set_up(first, detect(first, "init", f"--public {DEPLOY}"))
+        set_up(first, detect(first, "init", f"--public=proxy {DEPLOY}"))
         assert wait(visit, first) == recorded["visit"]
         if count > 1:
             recorded |= operate(*machines)

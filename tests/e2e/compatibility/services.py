@@ -1,12 +1,14 @@
 """What `record_services.py` and `test_fixtures_services.py` share."""
 
 import json
+import re
 
 from public.internet import NAME
 
 JOURNAL = "/var/lib/basic-agent.journal"
 DATABASE_DISK = "/var/lib/shop"
 CRONTAB = "/etc/cron.d/shop"
+MIRRORED_FILE = "/srv/shop/notes.txt"
 REPORT_SCRIPT = "/usr/local/bin/report"
 SCANS = "/var/local/scans"
 
@@ -22,6 +24,11 @@ def api(machine, route):
 
 def inventory(machine):
     return {entry["place"]: entry for entry in api(machine, "/v1/inspection")["inventory"]}
+
+
+def snapshots(machine):
+    """The ids of the mirror's snapshots on a host."""
+    return re.findall(r"^[0-9a-f]{8,}", machine.sh("basic-agent mirror --list"), re.M)
 
 
 def visit(machine):

@@ -11,6 +11,7 @@ from harness.cluster import hosts_of
 from harness.nodes import AGENT, ITEMS
 from harness.servers.authority import Authority, presented
 from harness.servers.receivers import Receiver
+from harness.steps import further
 from harness.steps.backups import restorable_moment, restored
 from harness.steps.certificates import SHOP
 from harness.steps.history import ACKNOWLEDGED, SCHEMA, History
@@ -30,7 +31,7 @@ def release(variable):
 )
 def recent_release(request):
     """0f04d4a5 gives each client of a relay its own connection, 542483ad multiplexes them, and
-    cab6fb7e is the last release."""
+    e855312c is the last release."""
     return release(request.param)
 
 
@@ -213,6 +214,29 @@ def test_a_mixed_cluster_deploys_and_compares_its_code(directory, engine):
                 differ = f"on {stale.name} differ"
                 wait(lambda host=host, differ=differ: differ in host.get("/v1/status").text)
             code.write_text(deployed)
+
+
+@pytest.mark.engines("postgres", "mariadb")
+def test_a_further_server_keeps_every_row(managed, engine):
+    """The data of two servers is too large for a fixture."""
+    further.add_further(managed, further.other_engine(engine))
+    for host in managed:
+        host.binary = release("NEWEST_RELEASED_AGENT")
+    managed.start(further.ROWS)
+    rows, further_rows = set(), set()
+    for host in managed:
+        further.wait_together(managed)
+        others = managed.without(host)
+        with (
+            further.marking([other.db for other in others], rows),
+            further.marking([other.further for other in others], further_rows),
+        ):
+            host.stop()
+            host.binary = AGENT
+            host.start()
+            writer = further.wait_together(managed)
+    assert further.marks(writer.db) >= rows and further.marks(writer.further) >= further_rows
+    wait(writer.cli, f"database --name {further.NAME} verify")
 
 
 @contextmanager

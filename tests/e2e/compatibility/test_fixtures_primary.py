@@ -20,8 +20,9 @@ RECORDINGS = [
     pytest.param("ed93fce"),
     pytest.param("0f04d4a5/primary", id="0f04d4a5"),
     pytest.param("542483ad/primary", id="542483ad"),
-    # It repeats the formats of the release before it.
+    # These repeat the formats of the release before them.
     pytest.param("cab6fb7e/primary", id="cab6fb7e", marks=pytest.mark.soak),
+    pytest.param("e855312c/primary", id="e855312c", marks=pytest.mark.soak),
 ]
 PEER_PORT = 9500
 ITEMS = {"apple": APPLE, "pear": 20, "lime": 4}

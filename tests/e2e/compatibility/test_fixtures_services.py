@@ -8,12 +8,14 @@ import pytest
 from compatibility.services import (
     DATABASE_DISK,
     JOURNAL,
+    MIRRORED_FILE,
     REPORT_SCRIPT,
     SCANS,
     api,
     digests,
     inventory,
     mount_database_disk,
+    snapshots,
     visit,
 )
 from harness.nodes import AGENT
@@ -25,7 +27,7 @@ from lifecycle.steps import CONFIG, assert_plain_server_has, place_orders, serve
 from public.sites import SYSTEM
 
 
-@pytest.fixture(params=["cab6fb7e"])
+@pytest.fixture(params=["cab6fb7e", pytest.param("e855312c", marks=pytest.mark.soak)])
 def recording(request):
     return REPOSITORY / "tests/fixtures" / request.param / "services"
 
@@ -111,6 +113,22 @@ def test_a_web_server_runs_behind_the_agent_and_gets_its_ports_back(machines, se
     [machine] = machines
     assert_serves(machine, "basic-agent", recorded)
     assert_uninstall_restores(machine, server, recorded)
+
+
+@pytest.mark.parametrize("recording", ["e855312c"], indirect=True)
+@pytest.mark.parametrize("server", ["mirror"])
+def test_passthrough_and_the_mirror_resume_with_their_records(machines, recorded):
+    first, second = machines
+    for machine in machines:
+        assert wait(visit, machine) == recorded["visit"]
+        assert machine.sh("runuser -u nobody -- basic-agent audit 2>&1", code=1).count("closed")
+    wait(assert_standby, first, second)
+    assert set() < set(recorded["snapshots"]) <= set(snapshots(first))
+    first.sh("basic-agent mirror --rollback --yes")
+    for machine in machines:
+        wait(machine.sh, f"grep first {MIRRORED_FILE}")
+    second.sh("basic-agent uninstall --yes")
+    assert_uninstall_restores(first, "nginx", recorded)
 
 
 @pytest.mark.soak

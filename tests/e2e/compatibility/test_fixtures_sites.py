@@ -22,9 +22,10 @@ from harness.support import REPOSITORY, Process, cluster_findings, request, run,
 
 FIXTURES = REPOSITORY / "tests/fixtures"
 # A release has the mark soak wherever it repeats the formats of the one before it.
-RELEASES = ["0f04d4a5", "542483ad", pytest.param("cab6fb7e", marks=pytest.mark.soak)]
+LAST_RELEASE = pytest.param("e855312c", marks=pytest.mark.soak)
+RELEASES = ["0f04d4a5", "542483ad", pytest.param("cab6fb7e", marks=pytest.mark.soak), LAST_RELEASE]
 since_542483ad = pytest.mark.parametrize("release", RELEASES[1:])
-since_cab6fb7e = pytest.mark.parametrize("release", ["cab6fb7e"])
+since_cab6fb7e = pytest.mark.parametrize("release", ["cab6fb7e", LAST_RELEASE])
 BUCKET_PORT = 9402
 ITEMS = ["apple", "pear", "fig", "lime"]
 LOCATIONS = {"bucket": "s3://bucket/shop", "directory": "/srv/storage"}
@@ -154,7 +155,7 @@ def serve_bucket(site):
     wait(request, BUCKET_PORT, "/bucket")
 
 
-@pytest.mark.parametrize("release", ["0f04d4a5", "542483ad", "cab6fb7e"])
+@pytest.mark.parametrize("release", ["0f04d4a5", "542483ad", "cab6fb7e", LAST_RELEASE])
 def test_each_moment_of_a_continuous_backup_is_restored(backed_up, release):
     rows = list(ITEMS)
     for name, moment in backed_up.site.recorded["moments"].items():
@@ -177,6 +178,7 @@ def test_each_moment_of_a_continuous_backup_is_restored(backed_up, release):
         ("0f04d4a5", "directory"),
         ("542483ad", "bucket"),
         pytest.param("cab6fb7e", "bucket", marks=pytest.mark.soak),
+        pytest.param("e855312c", "bucket", marks=pytest.mark.soak),
     ],
     indirect=True,
 )
@@ -226,7 +228,7 @@ def test_a_copy_of_the_host_stores_nothing_in_the_backups(backed_up):
     assert set((node.site.srv / "storage").rglob("*")) == before
 
 
-@pytest.mark.parametrize("release", ["542483ad", "cab6fb7e"])
+@pytest.mark.parametrize("release", ["542483ad", "cab6fb7e", LAST_RELEASE])
 def test_a_standby_site_goes_on_following_and_is_promoted(unpack):
     node = RecordedNode(unpack("standby"), 2)
     before = node.site.recorded["api"]["/v1/backups/standby"]
@@ -242,7 +244,7 @@ def test_a_standby_site_goes_on_following_and_is_promoted(unpack):
     assert node.installed() == ["v1"]
 
 
-@pytest.mark.parametrize("release", ["542483ad", "cab6fb7e"])
+@pytest.mark.parametrize("release", ["542483ad", "cab6fb7e", LAST_RELEASE])
 def test_a_promoted_site_keeps_the_backups_when_the_old_one_returns(unpack):
     site = unpack("promoted")
     old, new = (RecordedNode(site, number) for number in (1, 2))
@@ -284,7 +286,7 @@ def test_a_replaced_site_stays_stopped_without_the_storage_and_its_successor(unp
     assert node.items() == [*ITEMS, "plum"]
 
 
-@pytest.mark.parametrize("release", ["542483ad", "cab6fb7e"])
+@pytest.mark.parametrize("release", ["542483ad", "cab6fb7e", LAST_RELEASE])
 def test_a_node_installs_the_deployment_that_it_missed_and_a_rollback_follows(unpack):
     site = unpack("deployments")
     first, second = nodes = [RecordedNode(site, number) for number in (1, 2)]

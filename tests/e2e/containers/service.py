@@ -74,11 +74,11 @@ def run_under_the_service(machines, compose, engine_units):
     assert first.sh("ls -A /srv/shop").split() == [".env", "app.py", "compose.yaml"]
     drop_in(first, "basic-agent")
 
-    token = set_up(first, init(first, APP, "--closed"))
+    token = set_up(first, init(first, APP))
     wait(lambda: "cron.d/shop:2 runs outside the agent" in first.sh("basic-agent status", None))
     first.sh("sed -i '2s/root/& basic-agent database writer --check \\&\\&/' /etc/cron.d/shop")
     for machine in others:
-        set_up(machine, detect(machine, f"join {token}"))
+        set_up(machine, detect(machine, "join", token=token))
     assert wait_writer(machines) is first
     call(others[0], PROXY, "/b", "")
 

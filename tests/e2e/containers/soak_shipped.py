@@ -77,9 +77,7 @@ def build_agent(host, options=""):
 def build_server(host, database):
     """The server stops on a signal of its own, as Apache does in its official image."""
     host.write("context/server", SERVER, 0o755)
-    # The kubelet probes the pod's address.
-    app = (APPS / "sqlite_app.py").read_text().replace("127.0.0.1", "0.0.0.0")
-    host.write("context/sqlite_app.py", app)
+    host.write("context/sqlite_app.py", (APPS / "sqlite_app.py").read_text())
     build(
         host,
         SERVER_IMAGE,
@@ -163,7 +161,7 @@ class Client:
 
     @contextmanager
     def writing(self, step, nodes, may_fail=False):
-        """Writes before, during and after a step. Every node must then have every write."""
+        """Writes before, during and after a step. Every node must then serve every write."""
         self.failures.clear()
         with repeating(self.write):
             yield
@@ -174,7 +172,8 @@ class Client:
             wait(self.assert_stored, nodes, name)
 
     def assert_stored(self, nodes, name):
-        query = f"urlopen('http://127.0.0.1:{APP}/each', b'SELECT number FROM notes')"
+        """Only the writer runs the server, so this asks the node's proxy."""
+        query = "urlopen('http://127.0.0.1:9402/each', b'SELECT number FROM notes')"
         program = f"from urllib.request import urlopen; print({query}.read().decode())"
         rows = ast.literal_eval(nodes.in_server(name, f'python3 -c "{program}"'))
         assert self.stored - {number for (number,) in rows} == set(), name
@@ -255,7 +254,7 @@ class Pods:
         self.names = []
 
     def in_server(self, name, command):
-        return self.cluster.kubectl(f"exec {name} --container app -- {command}")
+        return self.cluster.kubectl(f"exec {name} -- {command}")
 
     def agent(self, name, words):
         return self.cluster.kubectl(f"exec {name} -- basic-agent {words}")
@@ -272,8 +271,8 @@ class Pods:
 
 def test_kubernetes_keeps_every_write(host):
     build_server(host, "/data/app.db")
-    build_agent(host)
-    cluster = Kubernetes(host, [SERVER_IMAGE, AGENT_IMAGE], volumes=5)
+    build_agent(host, f"--build-arg BASE={SERVER_IMAGE}")
+    cluster = Kubernetes(host, [AGENT_IMAGE], volumes=5)
     kubectl = cluster.kubectl
     kubectl(f"create secret generic basic-agent --from-literal=peer-secret={secrets.token_hex(32)}")
     manifests = (DEPLOY / "kubernetes.yaml").read_text()

@@ -25,7 +25,7 @@ def set_up(hosts, project, flags=""):
     token = first.sh(f"{INIT} --advertise {first.address}:9400 {flags}").strip()
     first.start_agent()
     for host in (second, third):
-        host.sh(f"basic-agent join {token} --detect --yes {flags}")
+        host.sh(f"BASIC_AGENT_JOIN_TOKEN={token} basic-agent join --detect --yes {flags}")
         host.start_agent()
     wait_settled(hosts, project)
     for host, (name, text) in itertools.product(hosts, project.files.items()):

@@ -13,7 +13,7 @@ from harness.cluster import Cluster
 from harness.faults.wan import Wan
 from harness.networks import Namespace
 from harness.nodes import AGENT, ITEMS
-from harness.servers.receivers import Receiver, delete, put, put_many, wait_sink
+from harness.servers.receivers import Receiver, delete, put, put_locally, put_many, wait_sink
 from harness.support import repeating, request, wait
 
 
@@ -129,7 +129,7 @@ def test_a_standby_gets_only_the_linked_data_and_refuses_writes_to_it(site, dire
         victim.agent.kill()
         survivors.append(survivor)
     a, b = survivors
-    write(a, "users/later", {"n": 2})
+    write(a, "users/later?acks=local", {"n": 2})
     wait_value([b], "users/later", {"n": 2})
     # A session can deliver and then yield to a dead carrier that its cluster still counts as alive.
     for node in survivors:
@@ -140,7 +140,7 @@ def test_a_standby_gets_only_the_linked_data_and_refuses_writes_to_it(site, dire
     wait_cause(b, "does not know this link")
     wait(lambda: "link-down" in codes(b))
     b.cli("link remove dr")
-    put(b, "free")
+    put_locally(b, "free")
     assert "link-remove" in b.cli("audit")
 
 

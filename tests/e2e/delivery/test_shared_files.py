@@ -148,6 +148,20 @@ def test_history_listeners_and_concurrent_edits(agents):
     wait(lambda: "config-conflict" not in findings(n2))
 
 
+def test_a_private_file_is_published_as_a_secret(agents, directory):
+    node, source = agents[0], directory / "source"
+    start(node)
+    source.write_text("PW=hunter2")
+    for name, mode, flags, is_shown in [
+        ("private", 0o600, [], False),
+        ("public", 0o644, [], True),
+        ("named", 0o600, ["--secret=false"], True),
+    ]:
+        source.chmod(mode)
+        node.cli(f"config set web/{name}.env", source, *flags)
+        assert ("hunter2" in node.cli(f"config get web/{name}.env")) == is_shown, name
+
+
 def test_secrets_and_history_survive_key_retirement_and_both_restores(agents):
     node, other, _ = agents
     start(node)

@@ -13,7 +13,7 @@ import pytest
 from cloudevents.core.bindings.http import HTTPMessage, from_http_event
 from standardwebhooks import Webhook
 
-from harness.servers.receivers import Receiver, Relay, delete, put, put_many, wait_sink
+from harness.servers.receivers import Receiver, Relay, delete, put, put_locally, put_many, wait_sink
 from harness.support import TIMEOUT, free_ports, request, wait
 
 FAST = {"retry_interval": "20ms", "health_interval": "100ms", "interval": "50ms"}
@@ -130,6 +130,8 @@ def test_bad_settings_are_refused_at_start(agents, receiver, directory):
         ({"body": "{{ dta.id }}"}, "unknown variable dta"),
         ({"body": "{{ data.email }}", "fields": {"id": "id"}}, "data.email"),
         ({"fields": {"hash": "password_hash"}}, "secret field"),
+        ({"fields": {"hash": "user_pass"}}, "secret field"),
+        ({"fields": {"key": "session_key"}}, "secret field"),
         ({"filter": "role =="}, "filter"),
         ({"source": "table:users"}, "[database]"),
         ({"source": "collection:agent.keys"}, "source"),
@@ -232,12 +234,12 @@ def test_both_sides_of_a_partition_deliver_and_the_winner_is_sent_last(start, ag
         one.cut = two.cut = True
         for node in (first, second):
             wait_sink(node, owner=node.name)
-            receiver.after(put, node, node.name)
+            receiver.after(put_locally, node, node.name)
         # The older write arrives after the newer one.
         receiver.script = lambda call: 503 if b"older" in call.body else 200
-        put(first, 0, note="older")
+        put_locally(first, 0, note="older")
         wait_sink(first, state="circuit-open", success=2)
-        receiver.after(put, second, 0, note="newer")
+        receiver.after(put_locally, second, 0, note="newer")
         wait_sink(second, success=3)
         receiver.script = lambda call: 200
         wait_sink(first, success=3)

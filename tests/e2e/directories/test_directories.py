@@ -5,11 +5,12 @@ import os
 import re
 import shutil
 import signal
+import sys
 
 import pytest
 
 from harness.steps import directories
-from harness.support import NGINX, request, run, wait
+from harness.support import APPS, NGINX, request, run, wait
 
 WEBDAV = """
 daemon off; master_process off; pid nginx.pid; error_log stderr; events {}
@@ -69,6 +70,16 @@ def test_files_follow_their_responses_and_survive_a_wipe(agents, directory):
     assert "same files" in last.cli("directories verify")
     assert "directories-put-back" in first.cli("audit")
     assert 'basic_agent_directory_files{directory="uploads"} 15' in last.get("/metrics").text
+
+    run("sh", "-c", f"rm -r {first.files}/*")
+    wait(lambda: [contents(node) for node in agents] == [{}] * 3)
+    deletion = wait(lambda: re.search(r"trash --restore (\d+)", str(first.findings())))[1]
+    last.agent.kill(signal.SIGTERM)
+    assert "may have more" in first.cli("directories trash --restore", deletion, code=1)
+    last.start()
+    wait(lambda: [contents(node) for node in agents] == [expected] * 3)
+    first.cli("directories trash --discard", deletion)
+    assert "trash --restore" not in str(first.findings())
 
     (first.files / "app.db").write_bytes(b"SQLite format 3\0")
     wait(lambda: "app.db" in first.cli("status", code=None))
@@ -143,3 +154,29 @@ def test_an_unreplicated_path_is_reported(agents):
     expected = {"large": "fits now", "small": "fits", "secret": "readable later"}
     wait(lambda: contents(roomy) == expected | {"a/b/c/unwatched": "found by a scan"})
     wait(lambda: (small() / "large").read_text() == "fits now")
+
+
+def test_a_response_waits_for_a_file_without_a_watch(agents):
+    if os.geteuid() != 0:
+        pytest.skip("a limit of inotify watches needs root")
+    cramped, other = agents[:2]
+    for node in cramped, other:
+        directories.replicate(node)
+    small = directories.confine(cramped, disk="1m", watches=1)
+    # The app is told the path later, because only the agent's namespace has that disk.
+    view = cramped.files.with_name("view")
+    cramped.app.start(sys.executable, APPS / "file_app.py", cramped.app_port, view)
+    other.app.start(sys.executable, APPS / "file_app.py", other.app_port, other.files)
+    agents.start(nodes=2)
+    view.symlink_to(small())
+    (small() / "a/b").mkdir(parents=True)
+    wait(lambda: "max_user_watches" in str(cramped.findings()))
+
+    served, names = 0, map(str, range(200))
+    while served < 3:
+        name = next(names)
+        response = request(cramped.proxy, f"/a/b/{name}", name, method="PUT").expect(200)
+        if response.node == cramped.name:
+            served += 1
+            assert (other.files / "a/b" / name).read_text() == name
+            assert "Basic-Replication" not in response.headers

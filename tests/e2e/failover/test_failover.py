@@ -16,6 +16,7 @@ from harness.support import holds, run, wait
 
 # Well beyond the 3 s after which a node that hears of no peer could take itself for the first.
 PATIENCE = 6
+UNFENCED = {"writes": "anywhere", "require_majority": False}
 sqlite_only = pytest.mark.engines("sqlite")
 
 
@@ -81,7 +82,7 @@ def test_acknowledged_writes_survive_faults(hosts, engine, seed):
 
 @pytest.mark.one_engine
 def test_the_checker_fails_without_a_majority(hosts):
-    hosts.start(*SCHEMA, require_majority=False)
+    hosts.start(*SCHEMA, **UNFENCED)
     history, (writer, other, _) = History(timeout=6), hosts.roles()
     with history.clients(hosts), hosts.isolating(writer):
         wait(history.increment, writer)
@@ -169,7 +170,7 @@ def test_an_empty_node_waits_for_its_seed(hosts):
 @pytest.mark.parametrize("remedy", ["peer", "override"])
 @pytest.mark.parametrize("majority", [True, False], ids=["majority", "no_majority"])
 def test_a_stale_node_does_not_serve_alone(hosts, majority, remedy):
-    hosts.start(*SCHEMA, require_majority=majority)
+    hosts.start(*SCHEMA, **({} if majority else UNFENCED))
     if majority:
         hosts.wait_redundant()
     writer, other, stale = hosts.roles()
@@ -182,7 +183,7 @@ def test_a_stale_node_does_not_serve_alone(hosts, majority, remedy):
     if remedy == "peer":
         writer.start()
     else:
-        stale.cli("database writer", stale.name)
+        stale.cli("database writer --lose-writes", stale.name)
     wait(lambda: stale.get("/readyz").expect(200))
     assert counter(stale) == (7 if remedy == "peer" else 0)
     set_counter(stale, 8)
@@ -216,7 +217,7 @@ def test_an_override_beside_a_live_writer_lists_what_is_lost(hosts):
     writer, _, standby = hosts.roles()
     with hosts.isolating(standby):
         standby.wait_unreachable(hosts.without(standby))
-        standby.cli("database writer", standby.name)
+        standby.cli("database writer --lose-writes", standby.name)
         assert set_counter(standby, 111).node == standby.name
         assert set_counter(writer, 222).node == writer.name
     hosts.wait_redundant()
@@ -225,7 +226,7 @@ def test_an_override_beside_a_live_writer_lists_what_is_lost(hosts):
 
 @sqlite_only
 def test_without_a_majority_losses_are_marked_and_listed(hosts):
-    hosts.start(*SCHEMA, require_majority=False)
+    hosts.start(*SCHEMA, **UNFENCED)
     writer, *others = hosts.roles()
     with hosts.isolating(writer):
         assert set_counter(writer, 110).headers["Basic-Replication"] == "pending"
@@ -241,13 +242,6 @@ def test_without_a_majority_losses_are_marked_and_listed(hosts):
     assert str(lost["row"]["total"]) in writer.cli(command)
     writer.cli(command, "--clear")
     wait(lambda: all(not host.get("/v1/database/overwritten").json()["items"] for host in hosts))
-
-
-@sqlite_only
-def test_differing_settings_are_reported(hosts):
-    hosts.start(*SCHEMA, nodes=2)
-    hosts[2].start(require_majority=False)
-    hosts.wait_problem("require_majority")
 
 
 @pytest.fixture

@@ -43,7 +43,7 @@ def test_writes_that_an_override_has_displaced_are_an_error(engine, directory):
         with hosts.isolating(cut_off):
             cut_off.wait_unreachable(hosts.without(cut_off))
             wait(write, writer, "INSERT INTO items (name) VALUES ('plum')")
-            cut_off.cli("database writer --yes", cut_off.name)
+            cut_off.cli("database writer --lose-writes", cut_off.name)
         wait(lambda: "database-displaced" in kinds(writer))
         assert ".saved-displaced-" in writer.cli("status", code=1)
         wait(lambda: names(writer) == ["apple", "pear"])

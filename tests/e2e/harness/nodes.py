@@ -1,6 +1,7 @@
 """A node: an agent, an app and optionally a database."""
 
 import json
+import os
 import shlex
 import signal
 from contextlib import ExitStack
@@ -107,7 +108,15 @@ class Node:
         with self.config.open("w") as file:
             for table, values in self.settings.items():
                 file.write(f"[{table}]\n")
-                file.writelines(f"{key} = {toml(value)}\n" for key, value in values.items())
+                lines = (self._user_of(table) | values).items()
+                file.writelines(f"{key} = {toml(value)}\n" for key, value in lines)
+
+    def _user_of(self, table):
+        """A root agent refuses a command without a user. These run as the tests do."""
+        app = self.settings.get("app", {})
+        is_command = table.startswith(("jobs.", "services.")) and "command" in self.settings[table]
+        needs_user = is_command and os.geteuid() == 0 and not app.keys() & {"user", "command"}
+        return {"user": "root"} if needs_user else {}
 
     def stop(self):
         """Stops the agent gracefully."""
@@ -156,8 +165,8 @@ class Node:
         """Runs a command that sees the same files as the agent."""
         return self.run(*self._view, *command, **options)
 
-    def cli(self, words, *arguments, code=0):
-        return self.run(self.binary, *words.split(), *arguments, "--config", self.config, code=code)
+    def cli(self, words, *arguments, **options):
+        return self.run(self.binary, *words.split(), *arguments, "--config", self.config, **options)
 
     def request(self, *arguments, **options):
         with self.network:

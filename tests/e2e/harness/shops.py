@@ -64,10 +64,11 @@ class Shop:
         self.node.app.start("env", "-C", self.home, *command, env={"SESSION_KEY": SECRET})
         wait(request, self.node.app_port, "/")
 
-    def cli(self, *words, code=0, prefix=()):
+    def cli(self, *words, code=0, prefix=(), token=None):
         """Returns standard error and output, in which there must be no secret."""
         script = ("sh", "-c", 'exec "$@" 2>&1', "sh")
-        output = run("env", "-C", self.own, *prefix, *script, AGENT, *words, code=code)
+        env = {"BASIC_AGENT_JOIN_TOKEN": token} if token else None
+        output = run("env", "-C", self.own, *prefix, *script, AGENT, *words, code=code, env=env)
         assert SECRET not in output
         return output
 

@@ -41,20 +41,24 @@ class NoDatabase:
 
 
 class Rows(NoDatabase):
-    """The agent replicates the rows of a database that the test runs."""
+    """`topology = "per-node"`: the agent replicates the rows of a database that the test runs."""
 
     outlives_node = True
 
     def __init__(self, node):
         super().__init__(node)
-        node.settings["database"] = {"url": node.db.url, "apply_wait": "10s"}
+        node.settings["database"] = {
+            "topology": "per-node",
+            "url": node.db.url,
+            "apply_wait": "10s",
+        }
 
     def prepare(self):
         self.node.db.wipe()
 
 
 class FencedRows(Rows):
-    """Only a writer with a majority accepts writes."""
+    """For tests of faults. The previous release fences the writer only with `require_majority`."""
 
     def __init__(self, node):
         super().__init__(node)

@@ -14,7 +14,7 @@ from lifecycle.steps import CONFIG, configure, place_orders, servers, settings_o
 MAILER = (
     "[Service]\nUser=shop\nExecStart=/bin/sleep infinity\n[Install]\nWantedBy=multi-user.target\n"
 )
-JOB = "--set jobs.tidy.schedule=@daily --set jobs.tidy.command=/bin/true"
+JOB = "--set jobs.tidy.schedule=@daily --set jobs.tidy.command=/bin/true --set jobs.tidy.user=root"
 
 
 @contextmanager

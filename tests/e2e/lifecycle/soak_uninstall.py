@@ -73,7 +73,8 @@ def test_init_takes_up_the_kept_settings(engine, directory):
         first, second = stack.hosts
         stack.form_cluster()
         stack.back_up()
-        configure(first, "--set jobs.tidy.schedule=@daily --set jobs.tidy.command=/bin/true")
+        job = "--set jobs.tidy.schedule=@daily --set jobs.tidy.command=/bin/true"
+        configure(first, f"{job} --set jobs.tidy.user=root")
         place_orders(first, "a")
         for host in second, first:
             print(host.agent("uninstall --yes").expect())

@@ -5,7 +5,7 @@ from apps.applications import PASSWORD, Client
 from harness.steps.manual import CONFIRMATIONS, CTRL_C, OPERATOR, give, type_in, without_comment
 from harness.steps.systemd import PROXY, is_active, wait_writer
 from harness.support import parallel, wait
-from manual.team import AUTHORITY_ROOT, DOMAIN, download, last_token
+from manual.team import AUTHORITY_ROOT, DOMAIN, download, with_token
 
 
 def set_up(team):
@@ -28,11 +28,11 @@ def set_up(team):
 
     init = page.example("basic-agent init", {"10.0.0.1": first.address})
     interrupt(first, init)
-    token = {"TOKEN": last_token(type_in(first, init))}
-    type_in(second, page.example("basic-agent join", token))
+    replies = with_token(type_in(first, init))
+    type_in(second, page.example("basic-agent join"), replies)
     # A web server that serves the uploads as another account must reach them on every host.
     third.sh("chmod 700 /srv/shop /srv/shop/media; chown root: /srv/shop/media")
-    type_in(third, page.example("basic-agent join", token))
+    type_in(third, page.example("basic-agent join"), replies)
     assert third.sh("stat -c '%a %U' /srv/shop /srv/shop/media") == "711 shop\n755 shop\n"
     team.check("clustered")
     wait(type_in, first, readme.example("basic-agent status"))

@@ -8,7 +8,7 @@ from apps.applications import Client
 from harness.steps.manual import OPERATOR, give, type_in
 from harness.steps.systemd import PROXY, report, wait_writer
 from harness.support import wait
-from manual.team import download, last_token, problems
+from manual.team import download, problems, with_token
 
 NEW_ADDRESS = "10.0.0.7"
 
@@ -112,9 +112,9 @@ def replace_host(team):
     type_in(survivor, page.mentioned("basic-agent database writer"))
     type_in(survivor, page.example("remove", {"n2": lost.name}))
     add_witness(team, survivor)
-    token = last_token(type_in(survivor, page.example("basic-agent token")))
+    replies = with_token(type_in(survivor, page.example("basic-agent token")))
     team.install_agent(new)
-    type_in(new, page.example("join", {"n2": lost.name, "TOKEN": token}))
+    type_in(new, page.example("join", {"n2": lost.name}), replies)
     team.hosts.append(new)
     team.check("replaced")
     assert f"{lost.name} in cluster" in type_in(new, page.mentioned("basic-agent status"))
@@ -124,10 +124,10 @@ def add_witness(team, host):
     """Follows the hint that a cluster of two prints, and takes the witness out again."""
     [witness] = team.new_hosts(1, has_shop=False)
     team.install_agent(witness)
-    hint = r"add a witness.*`(sudo basic-agent token)`.*`(sudo basic-agent join TOKEN[^`]*)`"
+    hint = r"add a witness.*`(sudo basic-agent token)`.*`(sudo basic-agent join -[^`]*)`"
     [(token, join)] = wait(lambda: re.findall(hint, json.dumps(problems(host))))
     assert join == team.pages["failover"].example("--witness")
-    type_in(witness, join.replace("TOKEN", last_token(type_in(host, token))))
+    type_in(witness, join, with_token(type_in(host, token)))
     wait(lambda: report(host, "database writer")["failover"]["witnesses"] == [witness.name])
     wait(lambda: "add a witness" not in json.dumps(problems(host)))
     assert "data: this node is a witness" in type_in(witness, "sudo basic-agent status", code=None)

@@ -10,7 +10,7 @@ from pathlib import Path
 from apps import django_shop
 from apps.applications import Client
 from harness.servers.authority import exchange, handshake
-from harness.steps.manual import OPERATOR, Page, add_operator, type_in
+from harness.steps.manual import CONFIRMATIONS, OPERATOR, Page, add_operator, type_in
 from harness.steps.systemd import PROXY, report, wait_writer
 from harness.support import MACHINE_FINDINGS, parallel, wait
 
@@ -44,8 +44,9 @@ def problems(machine):
     return [each for each in findings if each["code"] not in MACHINE_FINDINGS]
 
 
-def last_token(text):
-    return re.findall(r"\bba1\S+", text)[-1]
+def with_token(text):
+    """The replies of an operator who pastes the last token in the text."""
+    return CONFIRMATIONS | {"Paste the join token": re.findall(r"\bba1\S+", text)[-1]}
 
 
 class Team:

@@ -30,7 +30,7 @@ def test_first_copy(hosts):
     first, second = cluster = hosts(2)
     parallel(install_shop, cluster)
     token = set_up(first, init(first, 8080, f"--database none --set app.mirror_paths={TREE}"))
-    set_up(second, detect(second, f"join {token}"))
+    set_up(second, detect(second, "join", token=token))
     wait_settled(cluster)
     first.write("/run/fill.py", FILLER)
     first.write("/run/rsyncd.conf", f"[tree]\npath = {TREE}\nreverse lookup = no\n")

@@ -46,8 +46,9 @@ SHOP_SITE = """server {
 """
 
 
-def setup(host, words=""):
-    return f"basic-agent setup {words} --yes --advertise {host.address}:9400"
+def setup(host, words="", token=None):
+    command = f"basic-agent setup {words} --yes --advertise {host.address}:9400"
+    return f"echo {token} | {command} -" if token else command
 
 
 def apt(host, words):

@@ -68,7 +68,7 @@ def set_up_without_it(cluster):
     install(first)
     token = set_up(first, setup(first, f"{APP} --set app.dismiss={ADDRESS}"))
     for host in others:
-        set_up(host, setup(host, token))
+        set_up(host, setup(host, token=token))
         host.sh(f"test ! -e {DATA}")
     wait_settled(cluster)
     others[-1].sh(f"""rm -rf /etc/postgresql/17; pg_createcluster 17 main -- --no-sync

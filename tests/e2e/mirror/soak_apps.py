@@ -93,7 +93,7 @@ def test_django_under_uwsgi_ends_like_its_twin(hosts):
     parallel(install_notes, [first, twin])
     token = set_up(first, setup(first, "--database mysql://127.0.0.1:3306/notes"))
     for host in second, third:
-        set_up(host, setup(host, token))
+        set_up(host, setup(host, token=token))
         host.sh("! pgrep -x 'uwsgi|master'")
     wait_settled(cluster)
     check_idle_minute(cluster, "/srv/notes")
@@ -126,7 +126,7 @@ def test_a_generated_app_loses_no_file_of_its_trees(hosts, seed):
     write_in_trees()
     token = set_up(first, setup(first, f"--app http://127.0.0.1:{SHOP} --database none"))
     for host in others:
-        set_up(host, setup(host, token))
+        set_up(host, setup(host, token=token))
     app.wait_serving()
     write_in_trees()
     trees = shlex.join(str(service.home) for service in app.services)

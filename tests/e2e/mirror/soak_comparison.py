@@ -13,7 +13,7 @@ def test_an_incomplete_host_is_reported_and_passed_over(hosts):
     poor.sh("ln -sf /usr/share/zoneinfo/Asia/Tokyo /etc/localtime")
     token = set_up(first, init(first, 8080, "--database none"))
 
-    said = poor.sh(detect(poor, f"join {token}") + " 2>&1").split("To do:")[0]
+    said = poor.sh(detect(poor, "join", token=token) + " 2>&1").split("To do:")[0]
     assert "lacks the package thumbnails" in said and "Asia/Tokyo instead of UTC" in said, said
     wait_settled([first, poor], "host-differs")
     assert "lacks the package thumbnails" in first.sh("! basic-agent handover --test 2>&1")
@@ -27,7 +27,7 @@ def test_an_incomplete_host_is_reported_and_passed_over(hosts):
     wait(lambda: "thumbnails in addition" in findings(poor, "host-differs"))
     first.sh(f"basic-agent handover {first.name}")
 
-    set_up(whole, detect(whole, f"join {token}"))
+    set_up(whole, detect(whole, "join", token=token))
     wait_settled(cluster, "host-differs")
     wait(lambda: "its host lacks the package" in get(first, ":9401/v1/safety"))
     assert "thumbnails" in first.sh(f"! basic-agent handover {poor.name} 2>&1")

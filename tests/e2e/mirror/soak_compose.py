@@ -50,7 +50,7 @@ def test_a_project_and_its_built_image_survive_their_host(directory):
         token = set_up(first, setup(first, f"--app http://127.0.0.1:{APP}"))
         for host in others:
             install_agent(host)
-            set_up(host, setup(host, token))
+            set_up(host, setup(host, token=token))
         assert wait_writer(hosts) is first
 
         before = stored_mib(others[0])
@@ -140,7 +140,7 @@ def test_both_database_servers_of_a_project_survive_their_host(directory):
         first.sh("grep -F '[databases.scores]' /etc/basic-agent/basic-agent.toml")
         for host in others:
             install_agent(host)
-            set_up(host, setup(host, token))
+            set_up(host, setup(host, token=token))
         assert wait_together(hosts) is first
 
         def has_no_findings():
@@ -188,7 +188,7 @@ def test_a_further_server_of_a_project_is_checked_at_a_join_and_recovered(direct
         program = "/usr/local/bin/mariadbd"
         script = f"printf '#!/bin/sh\\necho mariadbd Ver 99.1.0' >{program}; chmod +x {program}"
         newer.build("localhost/mariadb", "FROM localhost/mariadb", f"RUN {script}")
-        said = newer.sh(detect(newer, f"join {token}"), code=1)
+        said = newer.sh(detect(newer, "join", token=token), code=1)
         assert "server for [databases.db] is 99.1" in said, said
 
         wait(call, first, PROXY, "/b", "")

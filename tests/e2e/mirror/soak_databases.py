@@ -89,12 +89,12 @@ def test_both_servers_are_found_copied_moved_and_given_back(hosts):
 
     control = "/usr/share/postgresql/17/extension/citext.control"
     second.sh(f"mv {control} /var/tmp")
-    assert "that this host lacks" in second.sh(f"! {setup(second, token)} 2>&1")
+    assert "that this host lacks" in second.sh(f"! {setup(second, token=token)} 2>&1")
     second.sh(
         f"test ! -e /var/lib/postgresql/17/main/PG_VERSION; mv /var/tmp/citext.control {control}"
     )
     for host in second, third:
-        set_up(host, setup(host, token))
+        set_up(host, setup(host, token=token))
     wait_settled(cluster)
     add(wait_together(cluster), "b")
 

@@ -65,8 +65,9 @@ def timed(what):
     print(f"JobFirst: {what} took {time.monotonic() - began:.0f} s")
 
 
-def token_in(printed):
-    return re.findall(r"\bba1\.\S+", printed)[-1]
+def replies_for(printed):
+    """The operator pastes the token that a command has printed."""
+    return WITHOUT_TEST | {"Paste the join token": re.findall(r"\bba1\.\S+", printed)[-1]}
 
 
 def make_empty(host):
@@ -139,9 +140,10 @@ def set_up(cluster, visitors):
         own = {"10.0.0.1": first.address, "RESUMES": RESUMES}
         # All hosts share one machine, so a slow response must not look like a failure.
         own["--run-on all"] = "--run-on all --set app.probe_timeout=5s"
-        token = token_in(type_block(first, "setup.md", "setup --app", own))
-        join = page("setup.md").example("setup TOKEN", {"TOKEN": token})
-        parallel(lambda host: type_in(host, join, WITHOUT_TEST), [second, third])
+        replies = replies_for(type_block(first, "setup.md", "setup --app", own))
+        join = "sudo basic-agent setup -"
+        assert join in page("setup.md").examples
+        parallel(lambda host: type_in(host, join, replies), [second, third])
         type_block(second, "setup.md", "services.unified-auth.health")
         wait_well(cluster)
     assert "1 host may fail" in type_block(third, "setup.md", "basic-agent apps")
@@ -241,10 +243,10 @@ def replace(cluster, lost, new, visitors):
     left = Members(cluster).others(lost)
     routine, name = page("routine.md"), {"n2": lost.name}
     type_in(left[0], routine.example("remove n2", name))
-    token = token_in(type_in(left[0], routine.example("basic-agent token")))
+    replies = replies_for(type_in(left[0], routine.example("basic-agent token")))
     with timed("the replacement of a host"):
-        join = routine.example("setup TOKEN", {"n2": new.name, "TOKEN": token})
-        type_in(new, join, WITHOUT_TEST)
+        join = routine.example("setup - --id", {"n2": new.name})
+        type_in(new, join, replies)
         wait_well([*left, new])
     visitors.add(new)
     test = routine.mentioned("sudo basic-agent handover --test n2")

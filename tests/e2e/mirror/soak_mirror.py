@@ -26,7 +26,7 @@ def cluster(hosts):
     parallel(install_shop, cluster)
     token = set_up(first, init(first, 8080, "--database none"))
     for host in second, third:
-        set_up(host, detect(host, f"join {token}"))
+        set_up(host, detect(host, "join", token=token))
     wait_settled(cluster)
     second.write("/srv/shop/notes", "own")
     assert "/srv/shop/notes (added)" in first.sh("basic-agent configure --mirror --yes")
@@ -102,7 +102,7 @@ def test_a_repair_follows_the_writer_once_the_site_has_failed_there_too(hosts, s
         wait(get, first, "/")
     token = set_up(first, setup(first, "--app-health /orders --set app.start_timeout=10s"))
     for host in others:
-        set_up(host, setup(host, token))
+        set_up(host, setup(host, token=token))
     wait_settled(cluster)
 
     first.sh("""runuser -u postgres -- psql -c "alter role shop password 'new'" """)
@@ -136,7 +136,7 @@ def set_up_shop_with_servers(cluster):
     install_shop_with_servers(first)
     token = set_up(first, setup(first, "--app-health /orders --set app.start_timeout=10s"))
     for host in others:
-        set_up(host, setup(host, token))
+        set_up(host, setup(host, token=token))
     wait_settled(cluster)
 
 
@@ -245,7 +245,7 @@ def test_an_app_on_all_nodes_gets_changes_in_turn_and_only_by_command(hosts):
     flags = "--mirror --database none --run-on all --set app.start_timeout=10s"
     token = set_up(first, init(first, 8080, flags))
     for host in second, third:
-        set_up(host, setup(host, token))
+        set_up(host, setup(host, token=token))
     wait_settled(cluster)
 
     def versions():

@@ -40,7 +40,7 @@ def test_an_empty_host_becomes_the_server(hosts):
     missing = re.findall(r"\((\w+)\.md\)", first.sh("cat /run/said"))
     assert missing == ["address", "backup", "alerts"]
 
-    assert "none was installed: thumbnails 1.0" in second.sh(f"! {setup(second, token)} 2>&1")
+    assert "none was installed: thumbnails 1.0" in second.sh(f"! {setup(second, token=token)} 2>&1")
     second.sh("test ! -e /etc/apache2")
     first.sh("dpkg --purge thumbnails")
     for host in second, third:
@@ -175,7 +175,7 @@ def test_a_pool_of_php_gets_its_account_or_stays_on_the_writer(hosts):
 
     add_pool("blog")
     token = set_up(first, setup(first, "--app http://127.0.0.1:8080 --database none"))
-    set_up(second, setup(second, token))
+    set_up(second, setup(second, token=token))
     second.sh("id blog")
     add_pool("wiki")
     wait(lambda: "user 'wiki'" in findings(first, "mirror-failed"))
@@ -201,10 +201,10 @@ def test_an_interrupted_set_up_resumes_and_follows_caddy_and_a_renewal(hosts):
     first.sh("umask 077; echo first >/etc/dns-token.ini")
     token = set_up(first, setup(first, "--database none --directory /etc/letsencrypt"))
 
-    second.sh(f"systemd-run --unit interrupted {setup(second, token)}")
+    second.sh(f"systemd-run --unit interrupted {setup(second, token=token)}")
     wait(second.sh, "test -e /usr/sbin/policy-rc.d")
     second.sh("systemctl kill --signal KILL interrupted")
-    set_up(second, setup(second, token))
+    set_up(second, setup(second, token=token))
     second.sh("test ! -e /usr/sbin/policy-rc.d")
     wait_settled(cluster)
 

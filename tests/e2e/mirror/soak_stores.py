@@ -113,10 +113,10 @@ def test_a_store_stays_on_its_host_and_is_never_split(hosts):
     assert "postgres at 127.0.0.1:5432 stays on this host" in said
 
     start_copy(second)
-    assert "would split the data" in second.sh(f"! {setup(second, token)} 2>&1")
+    assert "would split the data" in second.sh(f"! {setup(second, token=token)} 2>&1")
     second.sh("systemctl stop copy")
     for host in second, third:
-        set_up(host, setup(host, f"{token} --id {host.name}"))
+        set_up(host, setup(host, f"--id {host.name}", token))
         assert "pairs.service" not in host.sh("cat /run/said")
         host.sh("test ! -e /usr/lib/pairs; test ! -e /var/lib/pairs; ! pgrep -x postgres")
     wait_settled(cluster)

@@ -320,7 +320,7 @@ def test_clients_on_other_hosts(agents, directory, request):
         return
     node = agents[0]
     node.settings["peer"]["insecure"] = True
-    node.settings["database"] = {"url": f"sqlite:{directory}/app.db"}
+    node.settings["database"] = {"topology": "per-node", "url": f"sqlite:{directory}/app.db"}
     with closing(sqlite3.connect(directory / "app.db")) as database:
         database.execute("CREATE TABLE items (id INTEGER PRIMARY KEY)")
     local = start(node, listen=f"0.0.0.0:{node.api}")
@@ -341,14 +341,15 @@ def test_clients_on_other_hosts(agents, directory, request):
     node.cli("backup --collection notes -o", documents)
     node.cli("backup --collection agent.config -o", shared)
     api = f"--api=http://{remote.host}:{node.api}"
-    node.cli("restore", api, documents)
+    node.cli("restore --merge", api, documents)
     assert "needs an admin token" in node.cli("restore", api, shared, code=1)
     node.cli("restore --token", token, api, shared)
 
     node.kill()
     node.settings["peer"]["insecure"] = False
     files, trust = certificate(directory, remote.host)
-    start(node, **files)("GET /v1/status")
+    # The default would find that this client is really root on the same host.
+    start(node, auth="auto", **files)("GET /v1/status")
     assert "tls-required" in remote.using(token)("GET /v1/status", status=400).text
     remote.tls = trust
     remote("GET /v1/status", status=401)

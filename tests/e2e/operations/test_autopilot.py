@@ -73,7 +73,7 @@ def test_a_full_backup_disk_loses_no_backup(agents, directory):
     assert backups(node) == [old]
     Path(f"/proc/{node.agent.child.pid}/cwd/x").unlink()
     wait(lambda: backups(node) > [old])
-    assert "backup-failed" not in node.get("/v1/status").text
+    assert "backup-failed" not in [finding["kind"] for finding in node.findings()]
 
 
 @pytest.mark.soak

@@ -33,7 +33,7 @@ def documented_rules():
 def test_each_account_can_do_what_the_manual_says(agents):
     require_root()
     node = agents[0]
-    node.settings["api"].update(auth="accounts", admin_group=ADMIN)
+    node.settings["api"].update(admin_group=ADMIN)
     node.settings["app"]["user"] = APP
     node.start()
     wait(lambda: node.get("/readyz").expect(200))
@@ -47,13 +47,11 @@ def test_each_account_can_do_what_the_manual_says(agents):
     reveal = "GET /v1/config/shop/key.txt?reveal=true"
     assert [status_for(user, node, reveal) for user in (ADMIN, APP)] == [200, 403]
     assert status_for("root", node, "GET /v1/audit", "-H", "X-Forwarded-For: 192.0.2.1") == 401
-    assert "api.auth" not in node.cli("status") + node.cli("doctor", code=None)
 
 
 def test_other_accounts_do_not_see_the_apps_output_in_the_status(agents):
     require_root()
     node = agents[0]
-    node.settings["api"]["auth"] = "accounts"
     node.settings["app"]["command"] = ["sh", "-c", "echo $((6 * 7))-secret; exit 1"]
     node.start()
     wait(lambda: "42-secret" in node.get("/v1/status").text)
@@ -65,18 +63,17 @@ def test_other_accounts_do_not_see_the_apps_output_in_the_status(agents):
 def test_one_command_closes_all_nodes_and_the_audit_log_names_the_account(agents):
     require_root()
     first, second, _ = agents
+    agents.configure("api", auth="remote")
     for node in (first, second):
         node.start()
         wait(lambda node=node: node.get("/readyz").expect(200))
     wait(lambda: first.get("/v1/status").json()["members"]["total"] == 2)
-    assert "access close" in second.cli("status") and "access close" in second.cli("doctor")
     token = ["--json", json.dumps({"name": "mine", "role": "read"})]
     assert status_for(OTHER, second, "POST /v1/access/tokens?by=root", *token) == 201
     assert second.get("/v1/audit").json()["items"][0]["by"] == OTHER
 
     assert first.cli("access close") == "closed: n1, n2\n"
     assert status_for(OTHER, second, "GET /v1/backup") == 401
-    assert "access close" not in second.cli("status") + second.cli("doctor")
     second.kill()
     assert "not confirmed" in first.cli("access close", code=1)
     second.start()
@@ -87,13 +84,14 @@ def test_one_command_closes_all_nodes_and_the_audit_log_names_the_account(agents
 
 def test_a_joining_node_is_as_closed_as_the_cluster(agents, directory):
     node = agents[0]
+    node.settings["api"]["auth"] = "remote"
     node.start()
     wait(lambda: node.get("/readyz").expect(200))
     node.cli("access close")
     file = directory / "joined.toml"
     addresses = [f"--{name}=127.0.0.1:{free_ports()}" for name in ("advertise", "api-listen")]
     places = ["--config", file, "--data-dir", directory / "joined"]
-    run(AGENT, "join", node.cli("token").strip(), *addresses, *places)
+    run(AGENT, "join", *addresses, *places, env={"BASIC_AGENT_JOIN_TOKEN": node.cli("token")})
     assert tomllib.loads(file.read_text())["api"]["auth"] == "accounts"
 
 

@@ -89,7 +89,14 @@ def test_changes_by_hand_are_reported_and_saved_and_a_secret_can_be_taken_back(s
     client.cli("config set agent/app.env", file)
     shop.wait_version("v1", "second")
     (client.directory / "shop.env").write_text("KEY=edited\n")
+    # The first deployment cannot know what was changed by hand, so it saves all that it overwrites.
+    for host in shop.hosts:
+        (host.directory / "shop/release.py").write_text("VERSION = 'first fix'\n")
     client.cli("deploy v1")
+    for host in shop.hosts:
+        saved = host.directory.glob("**/before-deployment/**/*.py")
+        assert [each.read_text() for each in saved] == ["VERSION = 'first fix'\n"]
+        assert "app-changed-by-hand" not in kinds(host)
 
     for host in shop.hosts:
         (host.directory / "shop/release.py").write_text("VERSION = 'hotfix'\n")

@@ -51,7 +51,8 @@ def test_dev_replicates_the_database_and_resumes_with_it(directory):
 
 def test_dev_runs_the_recipe_of_basic_server_as_the_manual_prints_it(network, directory):
     page = Page("agent/docs/extras/recipes.md")
-    (directory / "jobfirst.toml").write_text(page.example("cluster-status"))
+    routes = page.example("cluster-status")
+    (directory / "jobfirst.toml").write_text(page.example("basic-server.service") + routes)
     (directory / "basic-server").symlink_to(SERVER)
     command = page.example("--app-ports", {"basic-agent": f"exec {AGENT}"})
     with background(directory / "dev.log", "env", "-C", directory, "sh", "-c", command) as dev:
@@ -63,17 +64,21 @@ def test_dev_runs_the_recipe_of_basic_server_as_the_manual_prints_it(network, di
         assert len({request(9412, "/whoami").expect(200).text for _ in range(3)}) == 3
         nodes = request(9402, "/api/v1/cluster/nodes").expect(200).json()["nodes"]
         assert sorted(nodes) == ["n1", "n2", "n3"]
+        assert request(9402, "/api/v1/cluster/status").json()["status"]["nodes"].keys() == set(
+            nodes
+        )
+        request(9402, "/api/v1/cluster/nodes", "").expect(405)
         dev.kill(signal.SIGINT)
     assert not processes_in(directory)
 
-    dev = ("env", "-C", directory, AGENT, "dev")
+    dev = ("env", "-C", directory, AGENT, "dev", "--database=none")
     assert "port 8080" in run(*dev, "--app-ports=8080,8080", "--", SERVER, code=1)
     assert "cannot read none.toml" in run(*dev, "--recipe=none.toml", "--", SERVER, code=1)
 
 
 def test_dev_explains_why_it_cannot_start(directory):
     port = free_ports(24)
-    dev = ("env", "-C", directory, AGENT, "dev", "--base-port", port, "--")
+    dev = ("env", "-C", directory, AGENT, "dev", "--database=none", "--base-port", port, "--")
     assert "not found" in run(*dev, "./missing", code=2)
     assert "not found" in run("env", "-C", directory, AGENT, "run", "--", "./missing", code=2)
     with socket.create_server(("127.0.0.1", port + 13)):

@@ -71,7 +71,7 @@ NGINX_SHOP = f"""server_name {NAME};
         {TO_APP}
     }}"""
 
-# Bare `--public` accepts this one.
+# `--public=proxy` accepts this one.
 SIMPLE_NGINX = Front(
     "nginx",
     {

@@ -98,7 +98,7 @@ def test_a_firewall_keeps_its_effect(site_behind, name):
     parallel(lambda host: host.sh(firewall.enable), [first, site.twin])
     assert site.visitors.reachable(site.twin, [80]) == {(OFFICE, 80)}
     token = set_up(first, site.init_command())
-    refusal = second.sh(detect(second, f"join {token}"), code=1)
+    refusal = second.sh(detect(second, "join", token=token), code=1)
     assert re.findall(r"firewall limits port (\d+)", refusal) == ["80"], refusal
     second.sh(firewall.enable)
     join(second, first)
@@ -166,7 +166,7 @@ def test_a_host_without_nftables_is_refused_or_reported(site_behind):
     first = site.first
     rules = kernel_rules(first)
     first.sh("mv /usr/sbin/nft /srv")
-    assert "use --public alone" in first.sh(site.init_command(), code=1)
+    assert "use --public=proxy" in first.sh(site.init_command(), code=1)
     first.sh("mv /srv/nft /usr/sbin; test ! -e /etc/basic-agent/basic-agent.toml")
     assert kernel_rules(first) == rules
 

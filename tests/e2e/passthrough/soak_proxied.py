@@ -1,4 +1,4 @@
-"""Bare `--public` changes no response in silence. Run by `scripts/soak passthrough`."""
+"""`--public=proxy` changes no response in silence. Run by `scripts/soak passthrough`."""
 
 from contextlib import closing
 

@@ -57,7 +57,7 @@ class Site:
         token = set_up(first, init(first, SHOP, settings(TOLERANT)))
         # MySQL gives one clone at a time.
         for host in others:
-            set_up(host, detect(host, f"join {token}", settings(TOLERANT)))
+            set_up(host, detect(host, "join", settings(TOLERANT), token=token))
         self._check("joined")
         for log in self.layout.logs:
             others[0].sh(f"grep 'ready for connections.*basic-agent.sock' {log}")

@@ -49,7 +49,7 @@ def test_the_binary_alone_installs_its_unit_and_shows_why_that_cannot_start(boot
 
 def test_another_user_does_not_keep_roots_capability(boot):
     [machine] = boot(1, "debian-13")
-    machine.sh(f"{DOWNLOADED} init --service --no-check --id n1")
+    machine.sh(f"{DOWNLOADED} init --service --database none --no-check --id n1")
     assert machine.sh("systemctl show -P User basic-agent") == "basic-agent\n"
     capabilities = ("CapabilityBoundingSet=CAP_SETUID", "AmbientCapabilities=CAP_SETUID")
     drop_in(machine, "basic-agent", *capabilities)

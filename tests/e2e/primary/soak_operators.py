@@ -148,7 +148,7 @@ def test_after_an_override_the_old_writers_data_stays(managed):
     writer.add_item("plum")
     writer.kill()
     standby.start()
-    wait(standby.cli, "database writer --yes", standby.name)
+    wait(standby.cli, "database writer --lose-writes", standby.name)
     wait_writes(standby, 5)
     writer.start()
     managed.wait_redundant(managed[:2])

@@ -590,7 +590,7 @@ def test_debians_mariadb_configuration_and_an_account_with_a_password(managed):
 def test_moving_from_per_node(managed):
     primary = [host.settings["database"] for host in managed]
     for host in managed:
-        host.settings["database"] = {"url": host.db.url, "require_majority": True}
+        host.settings["database"] = {"topology": "per-node", "url": host.db.url}
         host.db.wipe()
     managed[0].db.sql(*ITEMS)
     managed.start()

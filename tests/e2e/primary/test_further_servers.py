@@ -152,12 +152,13 @@ def test_every_kind_of_backup_has_both_servers(hosts, bucket, directory):
     assert "logged" in dump and "mistake" not in dump
     table = host.settings.pop(f"databases.{NAME}")
     host.write_config()
-    remarks = restore_here("--at", moment, "--to", directory / "first")
+    remarks = restore_here("--at", moment, "--to", directory / "first", code=1)
     assert f"not restored: the database {NAME}: this node's settings do not name it" in remarks
     host.settings[f"databases.{NAME}"] = table
     host.write_config()
     restore_here("--at", moment, "--yes")
     wait(lambda: both() == [{"saved", "logged"}] * 2)
+    assert "would skip the database" in restore_here(directory / "both.backup", code=1)
     restore_here(directory / "both.backup", "--as-new", "--delete-newer")
     assert both() == [{"saved"}] * 2
 

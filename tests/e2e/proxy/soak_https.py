@@ -322,9 +322,10 @@ def test_join_detect_copies_the_settings_and_checks_the_http_port(agents, author
     ports = {"peer": second.peer, "api": second.api, "proxy": second.proxy}
     own = " ".join(f"--{name}-listen=127.0.0.1:{port}" for name, port in ports.items())
     own += f" --id n2 --data-dir {second.data} --app 127.0.0.1:{second.app_port}"
-    join = f"join {first.cli('token').split()[-1]} --detect --yes {own}"
-    assert "[proxy] http_listen" in second.cli(join, code=1)
-    second.cli(f"{join} --set proxy.http_listen=127.0.0.1:{second.http}")
+    join = f"join --detect --yes {own}"
+    token = {"BASIC_AGENT_JOIN_TOKEN": first.cli("token").strip()}
+    assert "[proxy] http_listen" in second.cli(join, code=1, env=token)
+    second.cli(f"{join} --set proxy.http_listen=127.0.0.1:{second.http}", env=token)
     second.agent.start(second.binary, "run", "--config", second.config)
     assert served(authority, [second], WWW) == certificate
     assert authority.count(NEW_ORDER) == 1

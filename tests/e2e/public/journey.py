@@ -16,7 +16,7 @@ from public.sites import (
     writer_of,
 )
 
-PROXIED, PASSTHROUGH = "--public", "--public=passthrough"
+PROXIED, PASSTHROUGH = "--public=proxy", "--public"
 
 
 def observe(site, internet, host=None):

@@ -219,7 +219,7 @@ def orders(internet, host=None):
 
 def join(machine, member):
     token = member.sh("basic-agent token").strip()
-    return set_up(machine, detect(machine, f"join {token}"))
+    return set_up(machine, detect(machine, "join", token=token))
 
 
 def wait_settled(machines):

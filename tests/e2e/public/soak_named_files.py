@@ -65,13 +65,13 @@ def test_another_writer_renews_with_certbots_hook_and_with_acme_sh(boot, directo
             echo 'renew_hook = /opt/hooks/renewed' >>/etc/letsencrypt/renewal/{NAME}.conf""")
         add_acme_sh(first)
         before = web_files(first)
-        set_up(first, detect(first, "init", f"--public {DEPLOY}"))
+        set_up(first, detect(first, "init", f"--public=proxy {DEPLOY}"))
         first.sh(f"grep '^#basic-agent job' {CRONTAB}")
 
         plugin = second.sh("ls -d /usr/lib/python3/dist-packages/certbot_nginx-*").strip()
         second.sh(f"rm {UPDATE}; mv {plugin} /srv/kept")
         token = first.sh("basic-agent token").strip()
-        assert "plugin nginx" in second.sh(detect(second, f"join {token}"), code=1)
+        assert "plugin nginx" in second.sh(detect(second, "join", token=token), code=1)
         second.sh(f"mv /srv/kept {plugin}")
         join(second, first)
         wait_settled(machines)
@@ -82,7 +82,7 @@ def test_another_writer_renews_with_certbots_hook_and_with_acme_sh(boot, directo
 
         first.sh("echo '# an upgrade' >>/etc/nginx/proxy_params")
         wait(first.sh, "basic-agent status | grep 'proxy_params.*no effect yet'")
-        first.sh("basic-agent configure --public --yes")
+        first.sh("basic-agent configure --public=proxy --yes")
         second.sh("grep 'an upgrade' /etc/nginx/proxy_params.basic-agent")
 
         first.sh(f"basic-agent handover {second.name}")
@@ -107,16 +107,16 @@ def test_caddy_with_variables_and_without_its_api(boot, directory):
             printf 'own.test {{\\ntls %s %s\\n}}\\n' $PWD/own/own.pem $PWD/own/own.key >>Caddyfile
             systemctl restart caddy""")
         wait(internet.get, "/")
-        set_up(first, detect(first, "init", "--public"))
+        set_up(first, detect(first, "init", "--public=proxy"))
         token = first.sh("basic-agent token").strip()
-        assert "the same variables" in second.sh(detect(second, f"join {token}"), code=1)
+        assert "the same variables" in second.sh(detect(second, "join", token=token), code=1)
         drop_in(second, "caddy", variables)
         join(second, first)
         wait_settled(machines)
         assert second.sh("stat -c '%U %a' /etc/caddy/own") == "caddy 700\n"
 
         first.sh("""sed -i '/reverse_proxy/i respond /new added' /etc/caddy/Caddyfile
-            basic-agent configure --public --yes""")
+            basic-agent configure --public=proxy --yes""")
         wait(lambda: "added" in str(internet.get("/new")))
         first.sh(f"basic-agent handover {second.name}")
         wait(lambda: "added" in str(internet.get("/new", second)))

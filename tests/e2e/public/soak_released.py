@@ -4,16 +4,14 @@ RELEASED_AGENT names the binary of the release cab6fb7e. AGENT_DEB may name the 
 `scripts/package`, which is then installed in place of the binary under test.
 """
 
-import itertools
 import os
-from contextlib import contextmanager
 
 import pytest
 
 from apps.applications import Client
-from harness.steps.packages import pack, pack_release
+from harness.steps.packages import apt_install, pack, pack_release, upgrade_under_writes
 from harness.steps.systemd import PROXY, SHOP, detect, init, set_up
-from harness.support import repeating, wait
+from harness.support import wait
 from public.journey import PASSTHROUGH, PROXIED, assert_same_everywhere, observe
 from public.sites import (
     DEPLOY,
@@ -37,39 +35,6 @@ def mounts(directory):
         current = directory / "basic-agent_0.2.0-1.deb"
     released = directory / "basic-agent_0.1.0-1.deb"
     return MOUNTS | {"/mnt/released.deb": released, "/mnt/current.deb": current}
-
-
-def apt_install(machine, package):
-    machine.sh(f"DEBIAN_FRONTEND=noninteractive apt-get -qq install /mnt/{package}.deb")
-
-
-def upgrade_under_writes(machines, send):
-    """Upgrades the first host last. `send` places an order through another node, and must not fail.
-
-    Returns the orders.
-    """
-    first, second, third = machines
-    placed, numbers = set(), itertools.count()
-
-    @contextmanager
-    def ordering(machine):
-        def order():
-            name = f"order{next(numbers)}"
-            send(machine, name)
-            placed.add(name)
-
-        with repeating(order):
-            yield
-
-    for machine, other in (third, second), (second, third), (first, second):
-        assert "0.1.0" in machine.sh("basic-agent --version")
-        with ordering(other):
-            apt_install(machine, "current")
-            machine.sh("systemctl restart basic-agent")
-            wait(machine.sh, "curl -f 127.0.0.1:9401/readyz")
-        assert "0.1.0" not in machine.sh("basic-agent --version")
-    print(f"upgrade: {len(placed)} orders, none failed")
-    return placed
 
 
 def uninstall(machines):
@@ -99,7 +64,7 @@ def test_a_released_cluster_is_upgraded_gets_the_ports_and_is_uninstalled(boot, 
         wait(first.sh, f"basic-agent handover {first.name}")
         wait(internet.get, "/")
         with internet.visiting("the move to the ports", may_fail=True):
-            print(first.sh("basic-agent configure --public 2>&1"))
+            print(first.sh("basic-agent configure --public=proxy 2>&1"))
         wait_settled(machines)
         with internet.visiting("a deployment and a handover"):
             first.sh("basic-agent deploy v2")

@@ -167,7 +167,7 @@ def test_beside_a_database_files_and_a_job(directory, engine, topology):
 
 
 @pytest.mark.parametrize(
-    "settings", [{"require_majority": False}, {"topology": "shared"}], ids=["per-node", "shared"]
+    "settings", [{"writes": "anywhere"}, {"topology": "shared"}], ids=["anywhere", "shared"]
 )
 def test_beside_a_database_without_a_fenced_writer(hosts, settings):
     add_redis(hosts)
@@ -261,7 +261,7 @@ def test_an_override_and_a_removal_apply_to_redis(bare):
     wait(lambda: third.redis.direct("GET", "count") == "1")
     lose_power([writer, second])
     third.redis.wait_finding("majority", "remove NODE")
-    third.cli("database writer", third.name, "--yes")
+    third.cli("database writer", third.name, "--lose-writes")
     wait(ledger.write, third)
     second.start()
     roles([third, second])
@@ -269,7 +269,7 @@ def test_an_override_and_a_removal_apply_to_redis(bare):
     third.cli("remove", writer.name)
     lose_power([third])
     second.redis.wait_finding("waiting for", third.name)
-    wait(second.cli, "remove", third.name)
+    wait(second.cli, "remove --lose-writes", third.name)
     wait(ledger.write, second)
     ledger.check([second])
 

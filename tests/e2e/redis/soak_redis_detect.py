@@ -70,11 +70,11 @@ def test_the_packages_redis_is_taken_over_joined_and_recovered(boot):
 
     redis(second, "SET session mallory")
     third.sh(f"REDISCLI_AUTH={DATABASE_PASSWORD} redis-cli CONFIG SET requirepass other")
-    assert "WRONGPASS" in third.sh(detect(third, f"join {token}"), code=1)
+    assert "WRONGPASS" in third.sh(detect(third, "join", token=token), code=1)
     third.sh("systemctl stop redis-server")
     cluster = [first, second, third]
     for machine in (second, third):
-        set_up(machine, detect(machine, f"join {token}"))
+        set_up(machine, detect(machine, "join", token=token))
     second.sh("grep -q mallory /var/lib/redis/basic-agent-saved-*")
     for machine in cluster:
         machine.sh("systemctl start redis", code=1)

@@ -111,7 +111,8 @@ def test_a_backup_brings_redis_back(agents, directory):
     writer.redis("FUNCTION", "FLUSH")
     writer.redis("MSET", "session", "mallory", "newer", 1)
     assert "Redis already has data" in standby.cli("restore --all", backup, code=1)
-    assert "not restored: the data in Redis" in restore(standby, backup)
+    assert "would skip the data in Redis" in standby.cli("restore", backup, code=1)
+    assert "not restored: the data in Redis" in restore(standby, "--merge", backup)
     kind = {"Content-Type": "application/vnd.basic-agent.backup"}
     truncated = request(standby.api, "/v1/redis/restore?delete_newer=true", "REDIS0010", kind)
     assert "cannot load the snapshot" in truncated.text
@@ -144,6 +145,9 @@ def test_an_emptied_writer_does_not_become_the_source(agents):
     wait(writer.get, "/healthz")
     writer.redis.wait_finding("does not have the cluster's data", standby.name)
     standby.start()
+    wait(lambda: standby.redis.status()["failover"]["waiting_for"] == [writer.name])
+    wait(lambda: standby.redis.status()["state"] == "waiting")
+    standby.cli("database writer --lose-writes", standby.name)
     roles(agents[:2])
     assert writer.redis("GET", "kept") == "1"
 
@@ -159,7 +163,7 @@ def test_bad_input_is_reported_with_its_cause(agents):
     agents.start()
     first.redis.wait_finding("WRONGPASS", "[redis] url")
     first.redis.wait_finding("cluster mode", "cluster-enabled")
-    second.cli("backup --output", backup := second.config.parent / "backup")
+    second.cli("backup --output", backup := second.config.parent / "backup", code=1)
     (omitted,) = json.loads(second.cli("backup verify --json", backup))["omitted"]
     assert omitted.startswith("the data in Redis: ") and "WRONGPASS" in omitted
     assert first.get("/v1/safety").json()["hosts_may_fail"] == 0

@@ -75,14 +75,13 @@ def test_a_dead_writers_last_insert_loses_to_an_acknowledged_one(cluster):
     cluster.start()
     old, other, _ = cluster.roles()
     wait(lambda: other.register("before").expect(200))
-    assert not other.status()["failover"]["fenced"]
     old.agent.kill()
     account(old.app_port, "register", "ann").expect(200)
     new = cluster.roles()[0]
     wait(lambda: other.register("ann").expect(200))
     acknowledged = new.db.sql("SELECT id, username FROM users")
     old.start()
-    wait_conflicts(cluster, 1)
+    wait(lambda: "unacknowledged" in new.cli("database conflicts overwritten --json"))
     cluster.wait_rows("SELECT id, username FROM users", acknowledged)
 
 

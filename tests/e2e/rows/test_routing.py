@@ -67,7 +67,7 @@ def test_minority_refuses_writes_until_overridden(cluster):
     wait(lambda: alone.register("before").expect(503))
     alone.register("refused").expect(503)
     alone.login("before").expect(200)
-    alone.cli("database writer", alone.name)
+    alone.cli("database writer --lose-writes", alone.name)
     wait(lambda: alone.register("after").expect(200))
     for node in others:
         node.start()

@@ -42,7 +42,7 @@ def replicated_write(node):
 
 @pytest.mark.ci_engine("mariadb")
 def test_migrations_follow_and_survive_the_writer(cluster):
-    cluster.start(*ITEMS, "CREATE TABLE spare (id AUTO_ID, n INT)", require_majority=True)
+    cluster.start(*ITEMS, "CREATE TABLE spare (id AUTO_ID, n INT)")
     writer, other, third = cluster.roles()
     other.db.sql("ALTER TABLE items RENAME COLUMN amount TO stock")
     cluster.wait_rows("SELECT name, stock FROM items", [("apple", 1), ("pear", 2)])
@@ -63,7 +63,7 @@ def test_migrations_follow_and_survive_the_writer(cluster):
 
 @pytest.mark.soak
 def test_a_tool_that_drops_the_agents_tables_keeps_its_migration(cluster):
-    cluster.start(*ITEMS, require_majority=True)
+    cluster.start(*ITEMS)
     writer, *_ = cluster.roles()
     prefix = "_basic_agent." if writer.db.url.startswith("postgres") else "_basic_agent_"
     tables = [prefix + name for name in ("links", "outbox", "shadow", "state")]
@@ -84,7 +84,7 @@ def test_the_writer_serves_alone_while_an_unreplicated_table_has_rows(cluster, e
     create = create.get(engine, "TABLE log_lines (line TEXT) ENGINE=MyISAM")
     for node in cluster[1:]:
         node.db.sql(f"CREATE {create}")
-    cluster.start(f"CREATE {create}", require_majority=True)
+    cluster.start(f"CREATE {create}")
     writer, other, _ = cluster.roles()
     writer.wait_problem("log_lines", "not replicated", "exclude")
     assert "side effect" in writer.cli("database plan", code=None)
@@ -97,7 +97,7 @@ def test_the_writer_serves_alone_while_an_unreplicated_table_has_rows(cluster, e
     for node in cluster:
         node.agent.kill()
     for node in cluster:
-        node.start(require_majority=True, exclude=["log_*"])
+        node.start(exclude=["log_*"])
     cluster.wait_ready()
     wait(lambda: writer.replica()["problems"] == [])
 

@@ -4,7 +4,7 @@ import pytest
 
 from harness.engines import SERVERS
 from harness.nodes import ITEMS
-from harness.support import wait, wait_no_findings
+from harness.support import wait
 
 pytestmark = pytest.mark.soak
 
@@ -106,8 +106,9 @@ def test_plan_and_uninstall_work_without_an_agent(cluster):
 
 
 @pytest.mark.engines("postgres")
-def test_an_unfenced_pair_is_healthy_and_suggests_a_witness(cluster):
+def test_a_pair_is_fenced_and_suggests_a_witness(cluster):
     cluster.start(nodes=2)
+    cluster.wait_redundant(cluster[:2])
     for node in cluster[:2]:
-        wait_no_findings(node.api)
-        assert "witness" in node.cli("status") and "witness" in node.cli("doctor", code=None)
+        wait(lambda node=node: "add a witness" in node.cli("status"))
+        assert "witness" in node.cli("doctor", code=None)

@@ -46,7 +46,7 @@ def test_kubernetes_accepts_the_manifests(kubectl):
         each["name"]: each.get("value", SECRET[:32]).replace("$(POD_IP)", "127.0.0.1")
         for each in agent["env"]
     }
-    run(AGENT, "config", "check", env=settings)
+    run(AGENT, "config", "check", "--set", f"app.command={agent['args'][2]}", env=settings)
 
 
 def test_compose_accepts_its_file():
@@ -54,7 +54,7 @@ def test_compose_accepts_its_file():
     model = yaml.safe_load(run("docker-compose", "-f", DEPLOY / "compose.yaml", "config", env=env))
     for service in model["services"].values():
         assert service["command"] == ["run", "--", "/server", "-v"]
-        run(AGENT, "config", "check", env=service["environment"])
+        run(AGENT, "config", "check", "--set", "app.command=/server", env=service["environment"])
 
 
 @pytest.mark.one_engine

@@ -94,10 +94,10 @@ def test_good_and_bad_releases_under_traffic(boot, kind):
         machine.sh("chmod 755 /usr/local/bin/update-shop")
     wait(Client(first, 80).send, "GET", "/")
     scripts = """--set 'deploy.update=["/usr/local/bin/update-shop"]'"""
-    flags = f"--closed {app.flags} {scripts} --set 'deploy.migrate={app.migrate}'"
+    flags = f" {app.flags} {scripts} --set 'deploy.migrate={app.migrate}'"
     token = set_up(first, init(first, 80, flags))
     for machine in machines[1:]:
-        set_up(machine, f"basic-agent join {token} --detect --service --yes")
+        set_up(machine, f"BASIC_AGENT_JOIN_TOKEN={token} basic-agent join --detect --service --yes")
         machine.sh("rm -rf /var/lib/postgresql/*/main.saved-* /var/lib/redis/*-saved-*")
     files, failures = {}, []
 
@@ -188,7 +188,7 @@ def test_a_unit_that_outlives_its_agent_gets_the_version_that_it_has_missed(boot
     flags = " ".join(f"--set {each}" for each in settings.split())
     token = set_up(first, init(first, 8080, f"--database none --run-on all {flags}"))
     for machine in machines[1:]:
-        set_up(machine, detect(machine, f"join {token}"))
+        set_up(machine, detect(machine, "join", token=token))
     wait(third.sh, "grep v1 /run/prices/VERSION")
     kill(third, "basic-agent", "KILL")
     wait(lambda: "failed" in first.sh("basic-agent members"))

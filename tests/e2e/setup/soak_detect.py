@@ -40,7 +40,7 @@ def form_cluster(machines, port, flags=""):
     first, *others = machines
     token = set_up(first, init(first, port, flags))
     for machine in others:
-        set_up(machine, detect(machine, f"join {token}", flags))
+        set_up(machine, detect(machine, "join", flags, token=token))
         # `status` warns until an operator deletes a server's replaced data.
         machine.sh("rm -rf /var/lib/postgresql/*/main.saved-* /var/lib/mysql.saved-*")
     wait_well(machines)

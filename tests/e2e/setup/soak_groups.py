@@ -103,7 +103,7 @@ def test_a_whole_app_survives_restarts_a_handover_and_the_loss_of_a_host(boot, k
 
     token = set_up(first, init(first, 80))
     for machine in second, third:
-        set_up(machine, f"basic-agent join {token} --detect --service --yes")
+        set_up(machine, f"BASIC_AGENT_JOIN_TOKEN={token} basic-agent join --detect --service --yes")
         # `status` warns until an operator deletes a server's replaced data.
         machine.sh("cd /var/lib; rm -rf postgresql/*/main.saved-* mysql.saved-* redis/*-saved-*")
     for machine in machines:

@@ -35,7 +35,7 @@ def test_there_and_back(boot, way):
 
     parallel(prepare, machines)
     token = set_up(first, init(first, SHOP))
-    set_up(second, detect(second, f"join {token}"))
+    set_up(second, detect(second, "join", token=token))
     wait_well(machines, ["database-redundancy", "database-saved-data"])
     first.sh(f"basic-agent handover {second.name}")
     assert_serves(first, PROXY, "clustered")

@@ -69,7 +69,8 @@ def test_deb_runs_a_cluster_and_an_upgrade_keeps_the_data(deb, host, server, dir
     try_dev(directory, [*host, *NOBODY, "basic-agent"], server)
     print(f"installed binary to login and shutdown: {time.monotonic() - began:.0f} s")
 
-    init = "basic-agent init --advertise 127.0.0.1:9400 --config /etc/basic-agent/basic-agent.toml"
+    init = "basic-agent init --database none --advertise 127.0.0.1:9400"
+    init += " --config /etc/basic-agent/basic-agent.toml"
     run(*host, *f"runuser -u basic-agent -- env -C /var/lib/basic-agent {init}".split())
     checksums = "find /etc/basic-agent /var/lib/basic-agent -type f -exec sha256sum {} +".split()
     before = run(*host, *checksums)

@@ -12,6 +12,7 @@ from harness.support import TIMEOUT, parallel, repeating, wait
 
 INSTALL = "apt-get install -y /opt/basic-agent.deb"
 DROP_INS = "/etc/systemd/system/basic-agent.service.d"
+SHOW_SECRET = "cat /var/lib/basic-agent/basic-agent-data/peer.secret"
 FLOATING = "10.0.0.100"
 KEEPALIVED = f"""$INTERFACE=eth0
 $ADDRESS={FLOATING}/24
@@ -75,11 +76,12 @@ def register_locally(machine, name):
 def set_up(machines, flags):
     """Installs the package, and makes the machines a cluster around the first one's data."""
     parallel(lambda machine: machine.sh(INSTALL), machines)
-    command = "init"
+    command = "basic-agent init"
     for machine in machines:
         own = f"--id {machine.name} --advertise {machine.address}:9400 --proxy-listen 0.0.0.0:80"
-        output = machine.sh(f"basic-agent {command} --service {own} {flags}")
-        command = f"join {output.strip()}" if command == "init" else command
+        output = machine.sh(f"{command} --service {own} {flags}")
+        if machine is machines[0]:
+            command = f"echo {output.strip()} | basic-agent join -"
 
 
 def database(machine):
@@ -98,7 +100,7 @@ def shop(boot):
         start_app(machine, SQLITE)
     register_locally(first, "ann")
     first.sh(f"cd '{HOME}'; runuser -u shop -- sh -c 'mkdir uploads; echo cat >uploads/ann.png'")
-    set_up(machines, f"--database '{SQLITE}' --directory '{HOME}/uploads'")
+    set_up(machines, f"--database '{SQLITE}' --topology per-node --directory '{HOME}/uploads'")
     wait_redundant(machines)
     return machines
 
@@ -183,17 +185,19 @@ def test_the_unit_alone_takes_the_manuals_drop_ins(boot):
     [machine] = boot(1)
     machine.sh(INSTALL)
     for flags, cause in [
-        ("--database sqlite:/tmp/shop.db", "private /tmp"),
-        ("--directory /srv/missing/uploads", "/srv/missing/uploads"),
-        ("--directory /srv/uploads", "would belong to root"),
+        ("--database sqlite:/tmp/shop.db --topology per-node", "private /tmp"),
+        ("--database none --directory /srv/missing/uploads", "/srv/missing/uploads"),
+        ("--database none --directory /srv/uploads", "would belong to root"),
     ]:
         assert cause in machine.sh(f"basic-agent init --service {flags}", code=1)
     assert "root" in machine.sh("runuser -u nobody -- basic-agent init --service", code=1)
     assert machine.sh("find /etc/basic-agent /var/lib/basic-agent -mindepth 1") == ""
 
-    init = "basic-agent init --service --app http://127.0.0.1:80"
-    token = machine.sh(f"systemctl start nginx; {init}")
-    assert machine.sh(f"{init} --app-health / --force") == token
+    init = "basic-agent init --service --app http://127.0.0.1:80 --database none"
+    machine.sh(f"systemctl start nginx; {init}")
+    secret = machine.sh(SHOW_SECRET)
+    machine.sh(f"{init} --app-health / --force")
+    assert machine.sh(SHOW_SECRET) == secret
     assert machine.sh("systemctl show -P User basic-agent") == "basic-agent\n"
     machine.sh("install -d -o basic-agent /home/notes")
     machine.write(f"{DROP_INS}/override.conf", "[Service]\nReadWritePaths=/home/notes\n")

@@ -67,7 +67,7 @@ def machines(boot):
     first, *others = machines
     token = set_up(first, init(first, SHOP))
     for machine in others:
-        set_up(machine, detect(machine, f"join {token}"))
+        set_up(machine, detect(machine, "join", token=token))
     wait_well(machines)
     for machine in reversed(machines):
         add_services(machine)

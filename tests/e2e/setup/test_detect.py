@@ -90,7 +90,7 @@ def test_three_servers_started_by_hand_become_one_cluster(new_host):
     first.shop.start_agent()
     for host in second, third:
         (host.shop.own / "basic-agent-data").mkdir()
-        host.shop.detect("join", token)
+        host.shop.detect("join", token=token)
         host.shop.start_agent()
     assert not any(host.app.running for host in hosts)
     wait(lambda: len(request(first.api, "/v1/database").json()["failover"]["standbys"]) == 2)
@@ -135,17 +135,14 @@ def test_a_database_server_started_by_hand_is_taken_over(new_host, engine):
         # A recipe knows the sample server.
         assert first.shop.settings()["app"]["run_on"] == "all"
         first.shop.start_agent()
-        second.shop.detect("join", token_in(output))
+        second.shop.detect("join", token=token_in(output))
         second.shop.start_agent()
         wait(lambda: account(second.app_port, "login", "n1").expect(200))
         account(second.app_port, "login", "n2").expect(401)
         account(second.proxy, "register", "bob").expect(200)
         assert first.shop.settings()["proxy"]["strategy"] == "round-robin"
-        assert request(second.app_port, "/api/v1/cluster/status").json() == {"enabled": False}
-        status = request(second.proxy, "/api/v1/cluster/status").json()["status"]
-        nodes = request(first.proxy, "/api/v1/cluster/nodes?page=1").json()["nodes"]
-        assert sorted(status["nodes"]) == sorted(nodes) == ["n1", "n2"]
-        request(first.proxy, "/api/v1/cluster/nodes", "").expect(405)
+        # The app responds, so visitors do not learn the nodes' addresses.
+        assert request(second.proxy, "/api/v1/cluster/status").json() == {"enabled": False}
         # The writer's idle app does not wait for a handover that begins only after it has stopped.
         first.agent.kill(signal.SIGTERM)
         assert "still has requests" not in first.agent.log.read_text()
@@ -206,7 +203,8 @@ def test_data_is_distinguished_from_code(host, installed, setup, database, direc
     host.shop.start(setup)
     host.shop.detect("init", *[NO_DATABASE] * (not database))
     settings = host.shop.settings()
-    assert settings["database"].get("url") == (database and f"sqlite:{host.shop.home / database}")
+    url = settings.get("database", {}).get("url")
+    assert url == (database and f"sqlite:{host.shop.home / database}")
     assert relative(host, settings["app"].get("directories", [])) == directories
     assert settings["app"].get("ignore", []) == ignore
     assert settings["app"]["run_on"] == "writer"
@@ -325,7 +323,7 @@ fcntl.flock(files[0], fcntl.LOCK_EX)""")
     ports = {"peer": host.peer, "api": host.api, "proxy": host.proxy}
     flags = [f"--{name}-listen=127.0.0.1:{port}" for name, port in ports.items()]
     flags += [f"--app=127.0.0.1:{host.app_port}", f"--directory={data}", "--run-on=writer"]
-    host.shop.cli("init", *flags, "--set=app.ignore=/queues/")
+    host.shop.cli("init", *flags, "--database=none", "--set=app.ignore=/queues/")
     host.shop.start_agent()
     findings = wait(lambda: host.shop.inspection()["findings"] or False)
     subjects = [finding["subject"] for finding in findings]
@@ -397,12 +395,12 @@ def test_join_refuses_a_members_own_app_and_files(host, new_host):
     host.shop.start("write('uploads/a')")
     token = token_in(host.shop.detect("init", NO_DATABASE))
     other = new_host()
-    assert_refused(other, "start the first node's agent", command=("join", token))
+    assert_refused(other, "start that node's agent", command=("join",), token=token)
     host.shop.start_agent()
-    assert_refused(other, "another node's", command=("join", token))
+    assert_refused(other, "another node's", command=("join",), token=token)
     wait(request, host.app_port, "/")
     other.app_port = host.app_port
-    assert_refused(other, "already runs the app", command=("join", token))
+    assert_refused(other, "already runs the app", command=("join",), token=token)
     assert (host.shop.home / "uploads/a").exists()
 
 
@@ -418,7 +416,7 @@ write('uploads/.store.lock', ''); write('logs/a')""")
     ports = {"peer": host.peer, "api": host.api, "proxy": host.proxy}
     flags = [f"--{name}-listen=127.0.0.1:{port}" for name, port in ports.items()]
     data = (f"--database=sqlite:{host.shop.home}/shop.db", f"--directory={host.shop.home}/uploads")
-    host.shop.cli("init", f"--app=127.0.0.1:{host.app_port}", *flags, *data)
+    host.shop.cli("init", f"--app=127.0.0.1:{host.app_port}", "--topology=per-node", *flags, *data)
     advice = {
         f"{host.shop.home}/carts.db": "[database] topology",
         f"127.0.0.1:{redis}": "one Redis server",

@@ -44,13 +44,19 @@ def test_init_writes_a_short_file_with_absolute_paths(directory):
     with closing(sqlite3.connect(directory / "app.db")) as db:
         db.execute("CREATE TABLE items (id INTEGER PRIMARY KEY)")
     app = f"http://127.0.0.1:{free_ports()}"
-    output = init(directory, "--app", app, "--database=sqlite:app.db", "--directory=uploads")
-    assert "warning  app" in output
+    output = init(
+        directory, "--app", app, "--database=sqlite:app.db", "--directory=uploads", "--", "true"
+    )
+    assert "database: replicated by the engine" in output
     text = (directory / "basic-agent.toml").read_text()
     assert len(text.splitlines()) < 30
     settings = tomllib.loads(text)
-    assert settings["app"] == {"url": app, "directories": [f"{directory}/uploads"]}
-    assert settings["database"] == {"url": f"sqlite:{directory}/app.db", "require_majority": True}
+    assert settings["app"] == {
+        "url": app,
+        "directories": [f"{directory}/uploads"],
+        "command": ["true"],
+    }
+    assert settings["database"] == {"url": f"sqlite:{directory}/app.db"}
 
 
 def test_init_refuses_bad_input_and_writes_nothing(directory):
@@ -59,14 +65,14 @@ def test_init_refuses_bad_input_and_writes_nothing(directory):
     for flag, cause in [
         ("--database=sqlite:missing/app.db", "missing/app.db"),
         ("--database=sqlite:notes.txt", "not a database"),
-        ("--directory=missing/uploads", "missing/uploads"),
-        ("--directory=notes.txt", "not a directory"),
+        ("--database=none --directory=missing/uploads", "missing/uploads"),
+        ("--database=none --directory=notes.txt", "not a directory"),
         (absent, "--no-check"),
     ]:
-        output = init(directory, flag, code=1)
+        output = init(directory, *flag.split(), "--topology=per-node", code=1)
         assert cause in output and "hunter2" not in output
         assert os.listdir(directory) == ["notes.txt"]
-    init(directory, absent, "--no-check")
+    init(directory, absent, "--topology=per-node", "--no-check")
 
 
 @pytest.mark.engines(*SERVERS)
@@ -74,6 +80,7 @@ def test_init_refuses_bad_input_and_writes_nothing(directory):
 def test_plan_and_doctor_recommend_primary_for_missed_tables(cluster):
     node, advice = cluster[0], 'topology = "primary"'
     node.db.sql(*ITEMS)
+    node.settings["database"]["writes"] = "anywhere"
     node.write_config()
     commands = ("database plan", "doctor")
     assert not any(advice in node.cli(command, code=None) for command in commands)
@@ -81,7 +88,7 @@ def test_plan_and_doctor_recommend_primary_for_missed_tables(cluster):
     for command in commands:
         output = node.cli(command, code=None)
         assert advice in output and "cheap" in output
-    node.settings["database"]["require_majority"] = True
+    del node.settings["database"]["writes"]
     node.write_config()
     assert advice not in node.cli("database plan", code=None)
 
@@ -92,7 +99,7 @@ def test_of_nodes_that_start_with_seeded_databases_one_keeps_its_data(cluster):
         node.db.sql(*seed(node))
         node.start_app()
     for node in cluster:
-        node.start(auto_adopt=True, require_majority=True)
+        node.start(auto_adopt=True)
     cluster.wait_ready()
     cluster.wait_identical()
     [kept] = cluster[0].db.column("SELECT name FROM items WHERE amount = 0")
@@ -147,7 +154,7 @@ def test_seeded_sqlite_files_give_way_to_the_node_without_the_setting(cluster):
 @sqlite_only
 def test_a_dead_node_is_unreachable_and_a_dead_witness_has_no_database(cluster):
     first, second, witness = cluster
-    cluster.start(*ITEMS, nodes=2, require_majority=True)
+    cluster.start(*ITEMS, nodes=2)
     del witness.settings["database"], witness.settings["app"]
     witness.settings["node"]["witness"] = True
     witness.write_config()

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use basic_agent::keys::token::JoinToken;
+use basic_agent::keys::token::{Credential, JoinToken};
 use basic_sync::codec::{self, LENGTH_BYTES};
 use basic_tests::harness::cluster::Cluster;
 use basic_tests::harness::http::Client;
@@ -118,7 +118,10 @@ async fn a_released_data_directory_keeps_its_documents_tokens_and_api() {
 
     let join: JoinToken = token("join").parse().unwrap();
     assert_eq!(join.cluster().as_str(), "fixture");
-    let _second = start(&cluster, 2, &agent, Some(join.secret().expose())).await;
+    let Credential::Secret(secret) = join.credential() else {
+        panic!("that release's token holds the secret");
+    };
+    let _second = start(&cluster, 2, &agent, Some(secret.expose())).await;
     let request = Request::get(cluster.api(2, "/v1/data/sets/s1"))
         .header("basic-session", token("session"))
         .body(Bytes::new());

@@ -75,6 +75,14 @@ async fn replacing_one_agent_at_a_time_loses_no_request_and_no_write() {
             }
             for reader in 1..=3 {
                 assert_eq!(counter(&cluster, reader).await, written.get());
+                // Conditions and the commands' reads call the peers, which may not know those calls.
+                let key = format!("{}-{reader}", written.get());
+                let operation = json!({"op": "put", "collection": "once", "key": key, "value": 1, "if_absent": true});
+                let url = cluster.api(reader, "/v1/data:batch");
+                let batch = json!({ "operations": [operation] });
+                let answer = client.post_json(&url, &batch).await.unwrap();
+                assert_eq!(answer.status, 200, "{}", answer.text());
+                run(cli(&cluster, reader, &["data", "get", "once", &key])).await;
             }
             run(cli(&cluster, node, &["sync", "verify", "--deep"])).await;
         }

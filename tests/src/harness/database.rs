@@ -95,7 +95,7 @@ impl Engine {
         };
         writeln!(
             File::options().append(true).open(node.config_file())?,
-            "\n[database]\nurl = {url}\nrequire_majority = true\nid_stride = false\n\n\
+            "\n[database]\ntopology = \"per-node\"\nurl = {url}\nid_stride = false\n\n\
              # Logging in is a POST that writes nothing, so any node may serve it.\n\
              [routes.\"/api/v1/auth/login\"]\naccess = \"read\""
         )

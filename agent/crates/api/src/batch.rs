@@ -20,7 +20,7 @@ use utoipa_axum::routes;
 
 use super::Api;
 use super::caller::Caller;
-use super::data::{self, Wait};
+use super::data::{self, Wait, Write};
 use super::extract::{Params, collect};
 use super::problem::Problem;
 use super::sessions::SessionHeader;
@@ -33,7 +33,7 @@ const BODY_MAX: usize = VALUE_BYTES_MAX + 512 * 1024;
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 struct BatchQuery {
-    /// Peers that must have the write on disk: a number, `all` or `local`.
+    /// Peers that must have the write on disk: a number, `all` or `local`. By default one, if the cluster has another member.
     acks: Option<String>,
     /// How long to wait, such as `5s`.
     timeout: Option<String>,
@@ -57,15 +57,14 @@ async fn write(
     let operations = operations(&caller, &collect(body, BODY_MAX).await?)?;
     let names: Vec<String> = operations.iter().map(name).collect();
     let failed = |error| failed(error, &names);
-    data::execute(
-        &store,
-        &caller,
-        &headers,
+    let write = Write {
         operations,
+        preconditions: None,
         wait,
-        failed,
-        |receipt| Some(Json(written(receipt)).into_response()),
-    )
+    };
+    data::execute(&store, &caller, &headers, write, failed, |receipt| {
+        Some(Json(written(receipt)).into_response())
+    })
     .await
 }
 

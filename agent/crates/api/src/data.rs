@@ -20,18 +20,18 @@ use basic_sync::net::{ReadError, WriteError};
 use basic_sync::protocol::{AckTarget, Condition, Operation, WriteReceipt, WriteRefused};
 use basic_sync::storage::state::Page;
 use serde::Deserialize;
-
+use tokio::time::Instant;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::caller::Caller;
 use super::conditions::{Preconditions, etag};
-use super::extract::{Named, Params, collect, page_limit, raw, wait_limit};
+use super::extract::{Named, Params, WAIT_DEFAULT, collect, page_limit, raw, wait_limit};
 use super::problem::{Problem, condition_failed, not_found};
-use super::sessions::{Session, SessionHeader};
+use super::sessions::{self, Session, SessionHeader};
 use super::state::Documents;
-use super::{Api, history};
+use super::{Api, history, replicas};
 
 /// The allowed range of a document's TTL.
 const TTL_MIN: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ const MERGE_PATCH: &str = "application/merge-patch+json";
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 struct WriteQuery {
-    /// Peers that must have the write on disk: a number, `all` or `local`.
+    /// Peers that must have the write on disk: a number, `all` or `local`. By default one, if the cluster has another member.
     acks: Option<String>,
     /// How long to wait, such as `5s`.
     timeout: Option<String>,
@@ -230,7 +230,9 @@ async fn delete(
 async fn collections(
     State(store): State<Arc<Documents>>,
     caller: Caller,
+    headers: HeaderMap,
 ) -> Result<Json<Collections>, Problem> {
+    sessions::catch_up(&store, &headers, WAIT_DEFAULT).await?;
     let replica = store.replica.clone();
     let reading = tokio::task::spawn_blocking(move || {
         let names = replica.collections()?;
@@ -291,56 +293,61 @@ async fn write(
         Some(body) => collect(body, VALUE_BYTES_MAX).await?,
         None => Bytes::new(),
     };
-    let mut wait = Wait::of(query.acks.as_deref(), query.timeout.as_deref())?;
-    let condition = match preconditions.simple() {
-        Some(condition) => condition,
-        // Evaluate them here, and let the store check that the document has not changed since.
-        None => {
-            let (mut session, left) = Session::enter(store, headers, wait.limit).await?;
-            wait.limit = left;
-            let entry = store.replica.entry_noting(&key, session.seen())?;
-            let current = entry.and_then(|entry| entry.value.and(Some(entry.revision)));
-            if !preconditions.hold(current) {
-                return Ok(session.leave(store, Err(condition_failed(current))));
-            }
-            current.map_or(Condition::Absent, Condition::Is)
-        }
-    };
+    let simple = preconditions.simple();
     let operation = Operation {
         key,
         action: action(body),
-        condition,
+        condition: simple.unwrap_or(Condition::Always),
         ttl,
     };
-    execute(
-        store,
-        caller,
-        headers,
-        vec![operation],
-        wait,
-        Problem::from,
-        |receipt| {
-            let revision = receipt.revisions.first()?;
-            let body = Json(Written {
-                version: revision.to_string(),
-                acks: receipt.acks,
-            });
-            Some(([etag(revision)], body).into_response())
-        },
-    )
+    let write = Write {
+        operations: vec![operation],
+        preconditions: simple.is_none().then_some(preconditions),
+        wait: Wait::of(query.acks.as_deref(), query.timeout.as_deref())?,
+    };
+    execute(store, caller, headers, write, Problem::from, |receipt| {
+        let revision = receipt.revisions.first()?;
+        let body = Json(Written {
+            version: revision.to_string(),
+            acks: receipt.acks,
+        });
+        Some(([etag(revision)], body).into_response())
+    })
     .await
+}
+
+/// A request to write.
+pub(super) struct Write {
+    pub(super) operations: Vec<Operation>,
+    /// The preconditions of a single operation, if no [`Condition`] of the store expresses them.
+    pub(super) preconditions: Option<Preconditions>,
+    pub(super) wait: Wait,
+}
+
+impl Write {
+    /// The documents to reserve: all of a write that has a condition. With `acks=local`, this node decides alone.
+    fn contested(&self) -> Option<Vec<Key>> {
+        let operations = self.operations.iter();
+        let is_conditional = self.preconditions.is_some()
+            || operations
+                .clone()
+                .any(|operation| operation.condition != Condition::Always);
+        (is_conditional && self.wait.acks != Some(AckTarget::Local))
+            .then(|| operations.map(|operation| operation.key.clone()).collect())
+    }
 }
 
 /// Which acknowledgements a write waits for, and its timeout.
 pub(super) struct Wait {
-    acks: AckTarget,
+    /// `None` is the default: one peer if the cluster has another member, and 503 if none confirms the write.
+    acks: Option<AckTarget>,
     limit: Duration,
 }
 
 impl Wait {
     /// Parses the `acks` and `timeout` query parameters.
     pub(super) fn of(acks_text: Option<&str>, timeout: Option<&str>) -> Result<Self, Problem> {
-        let acks = acks(acks_text)?;
+        let acks = acks_text.map(acks).transpose()?;
         let limit = wait_limit(timeout)?;
         Ok(Self { acks, limit })
     }
@@ -352,18 +359,46 @@ pub(super) async fn execute(
     store: &Documents,
     caller: &Caller,
     headers: &HeaderMap,
-    operations: Vec<Operation>,
-    wait: Wait,
+    write: Write,
     failed: impl FnOnce(WriteError) -> Problem,
     written: impl FnOnce(&WriteReceipt) -> Option<Response>,
 ) -> Result<Response, Problem> {
+    let contested = write.contested();
+    let Write {
+        mut operations,
+        preconditions,
+        wait,
+    } = write;
     let (mut session, left) = Session::enter(store, headers, wait.limit).await?;
-    let _reservation = caller.reserve(&operations).await?;
+    let deadline = Instant::now() + left;
+    let acks = match wait.acks {
+        Some(acks) => acks,
+        None if store.replicas.until_connected(deadline).await? => AckTarget::Peers(1),
+        None => AckTarget::Local,
+    };
+    let reservation = match contested {
+        // Boxed, so that writes without a condition do not pay for this future's size.
+        Some(keys) if !store.replicas.is_alone() => {
+            Some(Box::pin(store.replicas.reserve(&keys, deadline)).await?)
+        }
+        _ => None,
+    };
+    if let (Some(preconditions), [operation]) = (preconditions, operations.as_mut_slice()) {
+        // Evaluate them here, and let the store check that the document has not changed since.
+        let entry = store.replica.entry_noting(&operation.key, session.seen())?;
+        let current = entry.and_then(|entry| entry.value.and(Some(entry.revision)));
+        if !preconditions.hold(current) {
+            return Ok(session.leave(store, Err(condition_failed(current))));
+        }
+        operation.condition = current.map_or(Condition::Absent, Condition::Is);
+    }
+    let _quota = caller.reserve(&operations).await?;
     let span = store
         .traces
         .as_ref()
         .and_then(|traces| traces.write(headers));
-    let result = store.replica.write(operations, wait.acks, left).await;
+    let left = deadline.saturating_duration_since(Instant::now());
+    let result = store.replica.write(operations, acks, left).await;
     if let Some(end) = span {
         end(&result);
     }
@@ -372,9 +407,18 @@ pub(super) async fn execute(
             for revision in &receipt.revisions {
                 session.observe(revision);
             }
-            let reply = written(&receipt).ok_or_else(|| Problem::internal(&WriteRefused::Empty));
+            let confirmed = match reservation {
+                // The last peer may have left while the write was waiting for it.
+                _ if store.replicas.is_alone() => Ok(()),
+                _ if wait.acks.is_none() && !receipt.complete => Err(replicas::unconfirmed()),
+                Some(reservation) => Box::pin(reservation.confirm(&receipt)).await,
+                None => Ok(()),
+            };
+            let reply = confirmed.and_then(|()| {
+                written(&receipt).ok_or_else(|| Problem::internal(&WriteRefused::Empty))
+            });
             reply.map(|mut response| {
-                if !receipt.complete {
+                if wait.acks.is_some() && !receipt.complete {
                     *response.status_mut() = StatusCode::ACCEPTED;
                 }
                 response
@@ -432,11 +476,11 @@ fn is_known(headers: &HeaderMap, (_, tag): &(HeaderName, String)) -> bool {
     known.any(|known| known == "*" || known.strip_prefix("W/").unwrap_or(known) == tag)
 }
 
-fn acks(text: Option<&str>) -> Result<AckTarget, Problem> {
+fn acks(text: &str) -> Result<AckTarget, Problem> {
     match text {
-        None | Some("0" | "local") => Ok(AckTarget::Local),
-        Some("all") => Ok(AckTarget::All),
-        Some(text) => match text.parse() {
+        "0" | "local" => Ok(AckTarget::Local),
+        "all" => Ok(AckTarget::All),
+        text => match text.parse() {
             Ok(count) => Ok(AckTarget::Peers(count)),
             Err(_) => Err(Problem::bad_request(
                 "acks must be a number of peers, \"all\" or \"local\"",

@@ -18,7 +18,8 @@ use basic_agent_api_types::{Attribution, BACKUP_TYPE};
 use basic_agent_control::operations::AuditLog;
 use basic_agent_observe::monitor::Monitor;
 use basic_sql::{
-    Code, Conflict, Conflicts, Database, LostValues, Outcome, Plan, Resolution, Verification,
+    Code, Conflict, Conflicts, Consent, Database, Failover, LostValues, Outcome, Override, Plan,
+    Resolution, Verification,
 };
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
@@ -75,6 +76,50 @@ pub(super) struct Restore {
     why: Option<String>,
 }
 
+/// The parameters of each route that changes a writer.
+#[derive(Clone, Copy, Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct WriterQuery {
+    /// Override the voters if they cannot agree, which may discard acknowledged writes.
+    #[serde(default)]
+    lose_writes: bool,
+}
+
+impl WriterQuery {
+    #[expect(clippy::disallowed_methods, reason = "the request is an operator's")]
+    pub(super) fn consent(self) -> Consent {
+        if self.lose_writes {
+            Consent::Override(Override::by_operator())
+        } else {
+            Consent::Vote
+        }
+    }
+
+    /// The request, for the audit record.
+    pub(super) fn audited(self, node: &str) -> Value {
+        let mut request = json!({ "node": node });
+        if self.lose_writes {
+            request["lose_writes"] = true.into();
+        }
+        request
+    }
+
+    /// Explains a change that only an override could have made.
+    pub(super) fn problem(self, error: basic_sql::Error, failover: &Failover) -> Problem {
+        let is_blocked = !failover.fenced || !failover.waiting_for.is_empty();
+        if self.lose_writes || error.code != Code::NoWriter || !is_blocked {
+            return error.into();
+        }
+        let detail = format!(
+            "the writer was not changed, because that may lose acknowledged writes: {error}"
+        );
+        Problem::conflict("may-lose-writes", detail).with_next(
+            "restore the other nodes with their data, or the network. Only if that data is gone for good and the old writer is stopped, give up its writes with --lose-writes (?lose_writes=true in the API)",
+        )
+    }
+}
+
 pub(super) fn routes() -> OpenApiRouter<Api> {
     OpenApiRouter::new()
         .routes(routes!(status))
@@ -111,23 +156,44 @@ pub(super) async fn plan(admin: Admin) -> Reply<Plan> {
     Ok(Json(admin.database.plan().await?))
 }
 
-/// Sets the preferred writer.
-#[utoipa::path(put, path = "/v1/database/writer", request_body = SetWriter,
+/// Sets the writer, by a vote unless `lose_writes` is given.
+#[utoipa::path(put, path = "/v1/database/writer", params(WriterQuery), request_body = SetWriter,
     responses((status = 200, body = DatabaseStatus)))]
-#[expect(clippy::disallowed_methods, reason = "the request is an operator's")]
-pub(super) async fn set_writer(
+async fn set_writer(
     admin: Admin,
+    State(api): State<Api>,
+    Params(query): Params<WriterQuery>,
     JsonBody(request): JsonBody<SetWriter>,
+) -> Reply<DatabaseStatus> {
+    let is_own = request.node == api.cluster.identity().id.as_str();
+    let status = change_writer(admin, query, request).await?;
+    if let Some(redis) = api
+        .0
+        .redis
+        .get()
+        .and_then(|it| it.store())
+        .filter(|_| is_own)
+    {
+        redis.follow_override(query.consent());
+    }
+    Ok(status)
+}
+
+pub(super) async fn change_writer(
+    admin: Admin,
+    query: WriterQuery,
+    request: SetWriter,
 ) -> Reply<DatabaseStatus> {
     admin
         .record(
             "database-writer",
             request.by,
             request.why,
-            json!({ "node": request.node }),
+            query.audited(&request.node),
         )
         .await?;
-    admin.database.set_writer(&request.node).await?;
+    let changed = admin.database.change_writer(&request.node, query.consent());
+    (changed.await).map_err(|error| query.problem(error, &admin.database.failover()))?;
     Ok(Json(DatabaseStatus::new(
         admin.database.report(),
         admin.database.failover(),

@@ -19,7 +19,7 @@ use utoipa_axum::routes;
 
 use super::Api;
 use super::caller::Caller;
-use super::database::{self, Admin, Restore};
+use super::database::{self, Admin, Restore, WriterQuery};
 use super::extract::{JsonBody, Named, Params};
 use super::problem::{Problem, Reply};
 
@@ -63,12 +63,16 @@ async fn database_plan(further: Further) -> Reply<Plan> {
     further.respond(database::plan).await
 }
 
-/// Sets its writer, even without a majority.
-#[utoipa::path(put, path = "/v1/databases/{name}/writer", params(("name" = String, Path)), request_body = SetWriter,
-    responses((status = 200, body = DatabaseStatus)))]
-async fn set_database_writer(further: Further, body: JsonBody<SetWriter>) -> Reply<DatabaseStatus> {
+/// Sets its writer, by a vote unless `lose_writes` is given.
+#[utoipa::path(put, path = "/v1/databases/{name}/writer", params(("name" = String, Path), WriterQuery),
+    request_body = SetWriter, responses((status = 200, body = DatabaseStatus)))]
+async fn set_database_writer(
+    further: Further,
+    Params(query): Params<WriterQuery>,
+    JsonBody(request): JsonBody<SetWriter>,
+) -> Reply<DatabaseStatus> {
     let server = further.server.clone();
-    let changed = further.respond(|admin| database::set_writer(admin, body));
+    let changed = further.respond(|admin| database::change_writer(admin, query, request));
     changed.await.map(|_| Json(server.status()))
 }
 

@@ -138,12 +138,29 @@ async fn restore_kept(
     Params(words): Params<Attribution>,
     caller: Caller,
 ) -> Reply<DirectoryReport> {
-    let command = Command::Restore(kind, parse_id(&id)?);
+    let number = parse_id(&id)?;
     let request = json!({ "kind": kind, "id": id });
     context
         .record("directories-put-back", &caller, words, request)
         .await?;
-    require_change(context.run(command).await?)
+    let report = require_change(context.run(Command::Restore(kind, number)).await?)?;
+    // One node has a single version, but any node may be the only one with some files of a mass deletion.
+    let is_mass_deletion = report.nodes.iter().map(|node| node.changed).sum::<u64>() > 1;
+    let lacking = context.operator.lacking(&report);
+    if is_mass_deletion && !lacking.is_empty() {
+        let detail = format!(
+            "some files were restored, but the trash of {} may have more",
+            lacking.join(", ")
+        );
+        let next = "repeat the command with the same id once every node runs";
+        return Err(Problem::new(StatusCode::CONFLICT, detail).with_next(next));
+    }
+    // This ends the warning about the deletion.
+    context
+        .operator
+        .run(&Command::Discard(kind, Some(number)))
+        .await;
+    Ok(report)
 }
 
 /// Deletes a kept version, or with the id `all` every one of its kind.

@@ -20,7 +20,7 @@ const PAGE_DEFAULT: usize = 100;
 pub(super) const PAGE_MAX: usize = 1000;
 /// The default and maximum time that a request waits for other nodes: for its session's
 /// dependencies, and for peers to acknowledge a write.
-const WAIT_DEFAULT: Duration = Duration::from_secs(5);
+pub(super) const WAIT_DEFAULT: Duration = Duration::from_secs(5);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A JSON body of at most `MAX` bytes. An empty body reads as `{}`.

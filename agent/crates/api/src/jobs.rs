@@ -16,7 +16,8 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::caller::Caller;
-use crate::extract::{JsonBody, Named};
+use crate::database::WriterQuery;
+use crate::extract::{JsonBody, Named, Params};
 use crate::problem::{Problem, Reply};
 
 #[derive(Clone)]
@@ -74,11 +75,12 @@ async fn show_writer(State(parts): State<Parts>) -> Json<WriterStatus> {
     Json(parts.writer.status())
 }
 
-/// Hands the writer's role to a node, even without a majority.
-#[utoipa::path(put, path = "/v1/writer", request_body = SetWriter, responses((status = 200, body = WriterStatus)))]
-#[expect(clippy::disallowed_methods, reason = "the request is an operator's")]
+/// Hands the writer's role to a node, by a vote unless `lose_writes` is given.
+#[utoipa::path(put, path = "/v1/writer", params(WriterQuery), request_body = SetWriter,
+    responses((status = 200, body = WriterStatus)))]
 async fn appoint_writer(
     State(parts): State<Parts>,
+    Params(query): Params<WriterQuery>,
     caller: Caller,
     JsonBody(request): JsonBody<SetWriter>,
 ) -> Reply<WriterStatus> {
@@ -86,9 +88,10 @@ async fn appoint_writer(
     let actor = caller.actor(request.by, request.why)?;
     parts
         .audit
-        .note("database-writer", &actor, json!({ "node": request.node }))
+        .note("database-writer", &actor, query.audited(&request.node))
         .await?;
-    parts.writer.appoint(&request.node).await?;
+    let changed = parts.writer.appoint(&request.node, query.consent()).await;
+    changed.map_err(|error| query.problem(error, &parts.writer.status().status.failover))?;
     Ok(Json(parts.writer.status()))
 }
 

@@ -46,6 +46,7 @@ mod proxy;
 pub mod public;
 pub mod redirect;
 mod redis;
+mod replicas;
 #[doc(hidden)]
 pub mod restores;
 pub mod series;
@@ -96,6 +97,7 @@ use basic_directories::Directories;
 #[doc(hidden)]
 pub use access::LocalAccess;
 pub use listeners::Listeners;
+pub use replicas::Replicas;
 
 /// The parts of the agent that the handlers use.
 #[derive(Debug)]
@@ -106,6 +108,8 @@ pub struct Parts {
     pub cluster: Cluster,
     /// The document store.
     pub replica: Handle,
+    /// The other nodes' document stores.
+    pub replicas: Replicas,
     /// The balancer and its endpoints.
     pub balancer: Balancer,
     /// The proxy's counters.
@@ -226,6 +230,7 @@ impl Api {
         let documents = Arc::new(state::Documents {
             traces: features.traces.clone(),
             replica: parts.replica.clone(),
+            replicas: parts.replicas.clone(),
             cluster: parts.config.node.cluster.to_string(),
         });
         let watches = limits::Watches::new(monitor.sources().watch_permits.clone());

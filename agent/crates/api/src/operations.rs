@@ -4,11 +4,14 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use basic_agent_api_types::access::Role;
 use basic_agent_api_types::audit::AuditPage;
 use basic_agent_api_types::members::{Decided, Leaving, SetWeight};
 use basic_agent_api_types::{Attribution, duration_ms};
 use basic_agent_control::operations::decision::WEIGHT_MAX;
-use basic_agent_control::operations::{Action, Actor, AuditLog, OperationError, Operations};
+use basic_agent_control::operations::{
+    Action, Actor, AuditLog, OperationError, Operations, Outcome,
+};
 use basic_membership::Cluster;
 use serde::Deserialize;
 use serde_json::Value;
@@ -28,6 +31,17 @@ use super::state::Shutdown;
 pub(super) struct DecisionQuery {
     #[serde(default)]
     pub(super) force: bool,
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+struct RemovalQuery {
+    #[serde(default)]
+    force: bool,
+    /// Remove a node even if it may have the only copy of acknowledged writes. Only for administrators.
+    #[serde(default)]
+    lose_writes: bool,
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -99,17 +113,26 @@ async fn weight(
 }
 
 /// Removes a member. Given its own id, the agent leaves the cluster and stops.
-#[utoipa::path(delete, path = "/v1/members/{id}", params(("id" = String, Path), DecisionQuery),
+#[utoipa::path(delete, path = "/v1/members/{id}", params(("id" = String, Path), RemovalQuery),
     request_body = Option<Attribution>, responses((status = 200, body = Decided), (status = 202, body = Leaving)))]
 async fn remove(
     State(cluster): State<Cluster>,
     State(shutdown): State<Shutdown>,
     State(operations): State<Operations>,
     Named(id): Named<String>,
-    Params(query): Params<DecisionQuery>,
+    Params(query): Params<RemovalQuery>,
     caller: Caller,
     JsonBody(Attribution { by, why }): JsonBody<Attribution>,
 ) -> Result<Response, Problem> {
+    if query.lose_writes {
+        // The app's account reaches this route without any role.
+        if caller.role() != Role::Admin {
+            let detail = "only an administrator may give up acknowledged writes";
+            return Err(Problem::new(StatusCode::FORBIDDEN, detail)
+                .with_next("run the command with sudo, or pass an admin token"));
+        }
+        caller.require_verified_admin("giving up acknowledged writes")?;
+    }
     let actor = caller.actor(by, why)?;
     if id == cluster.identity().id.as_str() {
         operations.record_leave(&actor).await;
@@ -120,6 +143,10 @@ async fn remove(
             shutdown_timeout_ms: duration_ms(shutdown.timeout),
         };
         return Ok((StatusCode::ACCEPTED, Json(body)).into_response());
+    }
+    if query.lose_writes {
+        let removed = operations.remove_losing_writes(&id, &actor, query.force);
+        return Ok(respond(Action::Remove, &removed.await.map_err(problem)?));
     }
     execute(&operations, &id, Action::Remove, &actor, query.force).await
 }
@@ -141,7 +168,10 @@ async fn execute(
     force: bool,
 ) -> Result<Response, Problem> {
     let decided = operations.decide(id, action, actor, force).await;
-    let outcome = decided.map_err(problem)?;
+    Ok(respond(action, &decided.map_err(problem)?))
+}
+
+fn respond(action: Action, outcome: &Outcome) -> Response {
     let body = Decided {
         id: outcome.id.to_string(),
         action: action.as_str().into(),
@@ -150,7 +180,7 @@ async fn execute(
         decision: outcome.decision,
         ended_conflict: outcome.ended_conflict,
     };
-    Ok(Json(body).into_response())
+    Json(body).into_response()
 }
 
 pub(super) fn problem(error: OperationError) -> Problem {
@@ -162,6 +192,10 @@ pub(super) fn problem(error: OperationError) -> Problem {
             .with_next("print a token with `basic-agent token` here, and join there"),
         OperationError::LastOne { .. } => Problem::conflict("last-member", detail)
             .with_next("`basic-agent status` shows why the other nodes receive no requests"),
+        OperationError::MayLoseWrites { node, .. } => Problem::conflict("may-lose-writes", detail)
+            .with_next(format!(
+                "let {node} and the other nodes run with their data until `basic-agent status` shows an in-sync standby, and repeat the command. Only if {node} is gone for good, give up those writes with --lose-writes (?lose_writes=true in the API)"
+            )),
         OperationError::HasLeft { node } => Problem::conflict("member-left", detail)
             .with_next(format!("`basic-agent remove {node}`")),
         OperationError::NotByOperator { node } => Problem::conflict("member-unreachable", detail)

@@ -17,7 +17,7 @@ use tokio::task::JoinError;
 /// The suggested next step when this node refuses writes.
 const ELSEWHERE: &str = "write on another node meanwhile; `basic-agent status` shows what is wrong";
 /// The suggested next step when a write's outcome is unknown.
-const READ_AGAIN: &str =
+pub(super) const READ_AGAIN: &str =
     "read the document again before you repeat the write; `basic-agent status` shows what is wrong";
 
 /// The result of a handler that returns JSON.

@@ -3,6 +3,9 @@
 //!
 //! `Basic-Session: new` starts a session. [`basic_agent_control::sessions`] describes the token. A request waits
 //! before it does anything, so writes are also ordered after everything that the client has seen.
+//!
+//! A client that cannot keep a token, such as a command, sends `Basic-Read: latest`. The node then asks the other
+//! nodes what they have, and waits for that.
 
 use std::time::{Duration, Instant};
 
@@ -18,12 +21,13 @@ use super::problem::Problem;
 use super::state::Documents;
 
 const HEADER: &str = "basic-session";
+const READ_HEADER: &str = "basic-read";
 /// The header value that starts a session.
 const NEW: &str = "new";
 /// Maximum number of origins listed in an error.
 const NAMED_MAX: usize = 3;
 
-/// Describes the header.
+/// Describes the headers.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]
 #[expect(dead_code, reason = "only for the OpenAPI document")]
@@ -31,6 +35,9 @@ pub(super) struct SessionHeader {
     /// `new`, or the token from the last response, to read your own writes on any node.
     #[param(rename = "Basic-Session", example = "new", nullable = false)]
     session: Option<String>,
+    /// `latest`, to wait first for the writes that the other nodes have.
+    #[param(rename = "Basic-Read", example = "latest", nullable = false)]
+    read: Option<String>,
 }
 
 /// The session of one request.
@@ -51,6 +58,7 @@ impl Session {
         limit: Duration,
     ) -> Result<(Self, Duration), Problem> {
         let session = Self::read(headers, &store.cluster)?;
+        let limit = catch_up(store, headers, limit).await?;
         if session.rests_on.is_empty() {
             return Ok((session, limit));
         }
@@ -110,6 +118,25 @@ impl Session {
         }
         response
     }
+}
+
+/// Waits for the other nodes' writes if the request has `Basic-Read: latest`. Returns the remainder of `limit`.
+pub(super) async fn catch_up(
+    store: &Documents,
+    headers: &HeaderMap,
+    limit: Duration,
+) -> Result<Duration, Problem> {
+    let Some(value) = headers.get(READ_HEADER) else {
+        return Ok(limit);
+    };
+    if value != "latest" {
+        return Err(Problem::bad_request(
+            "the Basic-Read header must be `latest`",
+        ));
+    }
+    let began = Instant::now();
+    Box::pin(store.replicas.catch_up(limit)).await?;
+    Ok(limit.saturating_sub(began.elapsed()))
 }
 
 /// Whether every peer has reported having a write and all earlier ones of its origin.

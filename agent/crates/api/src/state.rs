@@ -20,12 +20,13 @@ use basic_sql::Database;
 use basic_sync::net::Handle;
 use tokio::sync::{Semaphore, watch};
 
-use super::{Api, Parts};
+use super::{Api, Parts, Replicas};
 
 /// The state of the data routes.
 #[derive(Debug)]
 pub(super) struct Documents {
     pub(super) replica: Handle,
+    pub(super) replicas: Replicas,
     /// The cluster's name, which session tokens and backups carry.
     pub(super) cluster: String,
     pub(super) traces: Option<Arc<basic_agent_observe::traces::Traces>>,

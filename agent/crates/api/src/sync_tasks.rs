@@ -1,9 +1,11 @@
 //! Submits JobFirst-compatible `ClusterSyncTask`s and `ServiceSyncTask`s, and reports their status.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use basic_agent_api_types::sinks::{AnySyncTask, AnyTaskStatus};
 use basic_agent_api_types::tasks::{TaskAccepted, TaskList};
@@ -14,13 +16,15 @@ use basic_agent_delivery::sync_tasks::{
 };
 use basic_sync::model::VALUE_BYTES_MAX;
 use serde::Deserialize;
+use tokio::time::Instant;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::extract::{Named, Params, collect, decode, page_limit};
+use super::extract::{Named, Params, WAIT_DEFAULT, collect, decode, page_limit, wait_limit};
 use super::problem::Problem;
-use super::{Api, data};
+use super::state::Documents;
+use super::{Api, data, sessions};
 
 /// Maximum body size: the largest document, plus the task's other fields.
 const BODY_MAX: usize = VALUE_BYTES_MAX + 64 * 1024;
@@ -32,6 +36,15 @@ struct ListQuery {
     status: Option<String>,
     #[param(value_type = Option<u32>, maximum = 1000)]
     limit: Option<String>,
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct SubmitQuery {
+    /// `local` accepts the task once this node has it. By default, a second node must have it on disk too.
+    acks: Option<String>,
+    /// How long to wait, such as `5s`.
+    timeout: Option<String>,
 }
 
 /// The field that distinguishes a `ServiceSyncTask` from a `ClusterSyncTask`.
@@ -48,23 +61,51 @@ pub(super) fn routes() -> OpenApiRouter<Api> {
 }
 
 /// Submits a task. Repeating one returns its status with 200.
-#[utoipa::path(post, path = "/v1/sync/tasks", request_body = AnySyncTask,
+#[utoipa::path(post, path = "/v1/sync/tasks", params(SubmitQuery), request_body = AnySyncTask,
     responses((status = 200, body = AnyTaskStatus), (status = 202, body = TaskAccepted)))]
 async fn submit(
     State(tasks): State<SyncTasks>,
     State(sinks): State<Option<Sinks>>,
+    State(store): State<Arc<Documents>>,
+    Params(query): Params<SubmitQuery>,
     body: Body,
 ) -> Result<Response, Problem> {
     let body = collect(body, BODY_MAX).await?;
+    let deadline = Instant::now() + wait_limit(query.timeout.as_deref())?;
+    let needs_copy = match query.acks.as_deref() {
+        None | Some("1") => store.replicas.until_connected(deadline).await?,
+        Some("0" | "local") => false,
+        Some(_) => {
+            return Err(Problem::bad_request(
+                "acks must be 1 or \"local\" for a task",
+            ));
+        }
+    };
+    let response = store_task(&tasks, sinks, &body).await?;
+    // A repeated task waits too, because its first submission may not have been confirmed.
+    if needs_copy {
+        let copied = store.replicas.until_copied(deadline).await;
+        copied
+            .map_err(|problem| problem.with_next("submit the task again with the same task_id"))?;
+    }
+    Ok(response)
+}
+
+/// Stores a task on this node's disk.
+async fn store_task(
+    tasks: &SyncTasks,
+    sinks: Option<Sinks>,
+    body: &[u8],
+) -> Result<Response, Problem> {
     if let Some(sinks) = sinks
-        && serde_json::from_slice::<ForService>(&body).is_ok()
+        && serde_json::from_slice::<ForService>(body).is_ok()
     {
-        return Ok(match sinks.submit(decode(&body)?).await? {
+        return Ok(match sinks.submit(decode(body)?).await? {
             (new, true) => accepted(new.task_id, new.status),
             (known, false) => Json(known).into_response(),
         });
     }
-    let task = Task::from_json(&body).map_err(|error| malformed(&error))?;
+    let task = Task::from_json(body).map_err(|error| malformed(&error))?;
     data::writable(collection_of(&task.data_type))?;
     match tasks.submit(task).await.map_err(refused)? {
         Submitted::Known(view) => Ok(Json(view).into_response()),
@@ -88,8 +129,11 @@ fn accepted(task_id: String, status: String) -> Response {
 async fn get(
     State(tasks): State<SyncTasks>,
     State(sinks): State<Option<Sinks>>,
+    State(store): State<Arc<Documents>>,
     Named(id): Named<String>,
+    headers: HeaderMap,
 ) -> Result<Response, Problem> {
+    sessions::catch_up(&store, &headers, WAIT_DEFAULT).await?;
     let found = match basic_agent_delivery::sync_tasks::task::is_id(&id) {
         true => tasks.get(&id)?,
         false => None,

@@ -389,6 +389,7 @@ impl Jobs {
             over.cancelled().await;
         };
         let writing = self.directories.get().map(Directories::begin_job);
+        let launched = Instant::now();
         let mut running = pin!(service.run_once(&stop));
         let mut has_timed_out = false;
         let ending = tokio::select! {
@@ -401,7 +402,19 @@ impl Jobs {
             ending = &mut running => ending,
         };
         drop(writing);
+        // A success is recorded only once a failover would keep the run's SQLite commits.
+        let is_confirmed = match service.pages() {
+            Some(pages) if matches!(ending, Ending::Exited(0)) => {
+                let held = pages.hold_here(launched).await;
+                held.inspect_err(
+                    |error| warn!(%error, job = name, "a job's last commits are unconfirmed"),
+                )
+                .is_ok()
+            }
+            _ => true,
+        };
         run.outcome = match &ending {
+            Ending::Exited(_) if !is_confirmed => JobOutcome::Interrupted,
             Ending::Exited(0) => JobOutcome::Succeeded,
             Ending::Exited(_) => JobOutcome::Failed,
             Ending::Stopped(_) if has_timed_out => JobOutcome::TimedOut,
@@ -412,7 +425,9 @@ impl Jobs {
                 JobOutcome::Failed
             }
         };
-        if let Ending::Exited(code) | Ending::Stopped(Some(code)) = &ending {
+        if let Ending::Exited(code) | Ending::Stopped(Some(code)) = &ending
+            && is_confirmed
+        {
             run.exit_code = Some(*code);
         }
         run.ended = Some(now());

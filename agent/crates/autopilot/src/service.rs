@@ -1,12 +1,13 @@
 //! One thing that the agent launches: the app, a service or a job. They differ only in their settings.
 //!
 //! This file launches, restarts and stops it. `checks`, `page` and `listening` probe it, `units` keeps its systemd units in order,
-//! `boot` finds what else starts those, `container` prepares its containers, and `report` describes it.
+//! `boot` finds what else starts those, `container` prepares its containers, `output` holds its output, and `report` describes it.
 
 mod boot;
 mod checks;
 mod container;
 mod listening;
+mod output;
 mod page;
 mod report;
 mod units;
@@ -23,6 +24,7 @@ use basic_agent_config::{
 };
 use basic_agent_http::retry::RetryPolicy;
 use basic_agent_observe::logs;
+use basic_primary::Primary;
 use rustix::process::Pid;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{Mutex, RwLock, RwLockReadGuard, watch};
@@ -31,6 +33,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
+use self::output::{OnLine, Unconfirmed};
 use self::units::{Problem, UnitRun};
 use crate::context::{Context, Variables, load_variables};
 use crate::life_cycle::{LifeCycle, STABLE_AFTER};
@@ -43,6 +46,8 @@ const BACKOFF: RetryPolicy =
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a restart waits for an app on the writer that responds, but fails its health check.
 const ERRING_MAX: Duration = Duration::from_secs(10);
+/// How long the end of a run waits for its held output. The rest follows later.
+const OUTPUT_MAX: Duration = Duration::from_secs(1);
 const LAST_LINES: usize = 10;
 
 #[derive(Debug)]
@@ -510,12 +515,40 @@ impl Service {
         })
     }
 
+    /// What replicates the SQLite files that it may write.
+    pub(crate) fn pages(&self) -> Option<&Primary> {
+        let primary = self.context.cluster.get()?.primary.as_ref();
+        primary.filter(|primary| primary.holds_responses() && self.is_on_writer())
+    }
+
     async fn spawn(&self, launch: Launch, stop: &CancellationToken) -> Ending {
         let mut record = self.recorder();
-        let on_line = move |line: &[u8]| {
+        let publish: OnLine = Box::new(move |line: &[u8]| {
             record(line);
             let _ = io::stdout().write_all(&[line, b"\n"].concat());
+        });
+        let Some(pages) = self.pages() else {
+            return self.spawn_with(launch, publish, stop).await;
         };
+        let unconfirmed = match self.kind {
+            ServiceKind::Job => Unconfirmed::Withhold,
+            _ => Unconfirmed::Mark,
+        };
+        let (on_line, published) = match output::hold(pages.clone(), unconfirmed, publish) {
+            Ok(held) => held,
+            Err(error) => return Ending::NotStarted(error),
+        };
+        let ending = self.spawn_with(launch, on_line, stop).await;
+        let _ = timeout(OUTPUT_MAX, published).await;
+        ending
+    }
+
+    async fn spawn_with(
+        &self,
+        launch: Launch,
+        on_line: OnLine,
+        stop: &CancellationToken,
+    ) -> Ending {
         let stop_timeout = launch.options.stop_timeout;
         let spawned = Process::spawn_with(&launch.words, launch.variables, launch.options, on_line);
         let mut process = match spawned {

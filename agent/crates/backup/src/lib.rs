@@ -4,6 +4,7 @@
 //!
 //! - [`storage`]: the objects in a bucket or a directory.
 //! - `place`: whether this cluster, on these hosts, may store there.
+//! - `generated_key`: the key of a backup directory for which the settings name none.
 //! - [`schedule`]: takes the scheduled backups.
 //! - [`continuous`]: ships the writer's log.
 //! - `settings`, `shared_files`: store these when they change, each as a `series` of versions.
@@ -28,6 +29,8 @@ pub mod drill;
 mod error;
 #[doc(hidden)]
 pub mod file;
+#[doc(hidden)]
+pub mod generated_key;
 #[doc(hidden)]
 pub mod mirror;
 mod place;

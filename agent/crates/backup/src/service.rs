@@ -19,14 +19,15 @@ use basic_primary::Primary;
 use basic_sql::Database;
 use basic_sync::net::Handle;
 use tokio::sync::watch;
-use tracing::{debug, info};
+use tracing::{debug, error, info};
 
 use crate::CALL_TIMEOUT;
 use crate::continuous::Continuous;
 use crate::continuous::Occasion;
 use crate::drill::Drills;
+use crate::generated_key::{self, GeneratedKey};
 use crate::place::{Hosts, Place};
-use crate::schedule::Backups;
+use crate::schedule::{Backups, wait_active};
 use crate::setup;
 use crate::storage::Location;
 
@@ -51,6 +52,7 @@ pub struct Node {
 pub struct Service {
     node: Node,
     hosts: Hosts,
+    key: GeneratedKey,
     settings: watch::Receiver<Loaded>,
     current: watch::Sender<Option<Arc<Backups>>>,
 }
@@ -74,6 +76,7 @@ impl Service {
         let hosts = Hosts::new(&data_dir, &node.rpc);
         setup::serve(&node, hosts.clone());
         Self {
+            key: GeneratedKey::new(&data_dir, &node.rpc),
             node,
             hosts,
             settings,
@@ -87,9 +90,34 @@ impl Service {
     }
 
     /// Runs for as long as the agent does.
-    pub async fn run(mut self, drills: Arc<Drills>) {
+    pub async fn run(self, drills: Arc<Drills>) {
+        let sharing = async {
+            wait_active(&self.node.cluster).await;
+            // The backups report a failure, if this node takes any.
+            let _ = self.obtain_key().await;
+            self.key.report_printing(&self.node.records).await
+        };
+        tokio::select! {
+            () = self.follow_settings(&drills) => {}
+            never = sharing => match never {},
+        }
+    }
+
+    async fn follow_settings(&self, drills: &Drills) {
+        let mut changes = self.settings.clone();
         loop {
-            let settings = self.settings.borrow().settings();
+            let loaded = changes.borrow().clone();
+            let own = loaded.settings();
+            let mut settings = self.key.add_to(&loaded);
+            if self.key.is_lacking(&own) {
+                wait_active(&self.node.cluster).await;
+                // After an error, the backups fail and name the missing file.
+                if matches!(self.obtain_key().await, Ok(false)) {
+                    settings = own.clone();
+                }
+            }
+            let lacks_key = settings.backup.key_file.is_none() && own.backup.dir.is_some()
+                || self.key.is_lacking(&own);
             let earlier = self.current.borrow().clone();
             // The settings may have changed since `new`.
             let backups = self.open(&settings);
@@ -109,15 +137,32 @@ impl Service {
             };
             tokio::select! {
                 () = running => {}
-                () = changed(&mut self.settings, &settings) => {}
+                () = changed(&mut changes, &own) => {}
+                () = self.until_key(), if lacks_key => {}
             }
             info!("the backups restart with their new settings");
         }
     }
 
+    /// See [`GeneratedKey::obtain`].
+    async fn obtain_key(&self) -> io::Result<bool> {
+        let settings = self.settings.borrow().settings();
+        let obtained = self.key.obtain(&settings).await;
+        obtained.inspect_err(|error| error!(%error, "cannot store the key of the backups"))
+    }
+
+    async fn until_key(&self) {
+        loop {
+            tokio::time::sleep(generated_key::POLL_INTERVAL).await;
+            if matches!(self.obtain_key().await, Ok(true)) {
+                return;
+            }
+        }
+    }
+
     /// The API may be asked before `run` begins.
     fn opened(self) -> Self {
-        let settings = self.settings.borrow().settings();
+        let settings = self.key.add_to(&self.settings.borrow());
         self.current.send_replace(self.open(&settings));
         self
     }

@@ -12,7 +12,7 @@ Examples:
 
 pub(super) const INIT_EXAMPLE: &str = "\
 Example:
-  sudo basic-agent init --detect --service --public --closed --advertise 10.0.0.1:9400
+  sudo basic-agent init --detect --service --public --advertise 10.0.0.1:9400
 
 With --detect, the node is named after its host, the topology is primary, and the app usually runs only on the writer.
 If the other hosts are empty, use `basic-agent setup` instead. --help lists all flags.";
@@ -24,12 +24,11 @@ Example:
 --help lists all flags.";
 
 /// The flags that `-h` shows for `setup`, `init` and `join`.
-const USUAL_FLAGS: [&str; 9] = [
+const USUAL_FLAGS: [&str; 8] = [
     "app",
     "detect",
     "service",
     "public",
-    "closed",
     "advertise",
     "run-on",
     "recover",

@@ -49,7 +49,7 @@ enum Action {
         /// Add it even if a node is down or cannot listen on ports 80 and 443.
         #[arg(long)]
         force: bool,
-        /// First move the web server behind the proxy, as `configure --public` does. In a terminal, the command offers that
+        /// First move the web server behind the proxy, as `configure --public=proxy` does. In a terminal, the command offers that
         /// by itself.
         #[arg(long)]
         public: bool,

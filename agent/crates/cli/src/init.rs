@@ -22,7 +22,7 @@ use serde_json::json;
 use super::backup::RecoveryArgs;
 use super::output::Output;
 use super::settings::{SettingsArgs, command_flag};
-use super::token::token_of;
+use super::token::{LIFETIME, token_of};
 use super::{CliError, SetupError, block_on};
 
 /// Flags of `init` and `join` that `run` does not have.
@@ -37,17 +37,17 @@ pub(super) struct SetupArgs {
     /// `join` takes the cluster's choices, and checks them on this host.
     ///
     /// It shows what it found, and asks before it changes anything. Other flags override what is found. With
-    /// --service, it also takes over the units of the app and its database server. `--database none` says that the app
-    /// has no database to replicate.
+    /// --service, it also takes over the units of the app and its database server. Without --detect, give --database;
+    /// `--database none` says that the app has no database to replicate.
     #[arg(long, group = "planned")]
     pub(super) detect: bool,
     /// With --detect and --service, keep the site's own addresses working on every node: ports 80 and 443 of its web
     /// server, with its certificates, and the other ports of the app and its services. `join` follows the cluster.
     ///
-    /// --public=passthrough leaves the web server as it is, and passes connections on from the client's own address.
-    /// --public alone moves the server to loopback, and puts the agent's proxy in its place.
+    /// The web server stays as it is, and connections are passed on from the client's own address.
+    /// --public=proxy instead moves the server to loopback, and puts the agent's proxy in its place.
     #[arg(long, requires_all = ["detect", "service"], value_name = "MODE", value_parser = public_mode())]
-    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "proxy")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "passthrough")]
     public: Option<Mode>,
     /// With --detect and --service, keep the other hosts' code and settings equal to the writer's. The app then runs only
     /// on the writer, unless --run-on says otherwise. `join` follows the cluster.
@@ -64,8 +64,8 @@ pub(super) struct SetupArgs {
     /// and this program. Needs root.
     #[arg(long, conflicts_with_all = ["config", "data-dir"])]
     pub(super) service: bool,
-    /// Close the API to this host's other accounts; same as --set api.auth=accounts. Joining nodes follow.
-    #[arg(long)]
+    /// Same as --set api.auth=accounts, which is the default.
+    #[arg(long, hide = true)]
     closed: bool,
     /// Do not check the ports, the app, the database and the directories.
     #[arg(long)]
@@ -105,7 +105,6 @@ pub(super) struct Init {
 impl SetupArgs {
     /// Adds the flags that `setup` implies on the first host.
     pub(super) fn recommend(&mut self) {
-        self.closed = true;
         self.mirror = true;
         self.public.get_or_insert(Mode::Passthrough);
     }
@@ -125,8 +124,7 @@ impl SetupArgs {
         let closed = self
             .closed
             .then(|| node::flag(basic_agent_config::SET, "api.auth=accounts"));
-        let admin_group = platform::other_admin_group().filter(|_| self.closed);
-        let admin_group = admin_group
+        let admin_group = platform::other_admin_group()
             .map(|name| node::flag(basic_agent_config::SET, format!("api.admin_group={name}")));
         let mut given = self.settings.flags().iter();
         let has_placement =
@@ -199,7 +197,7 @@ impl SetupArgs {
     /// Checks what the flags name, and plans the service if one is wanted. Changes nothing.
     pub(super) fn check(&self, node: NewNode, output: &mut Output) -> Result<Prepared, CliError> {
         let has = |names: &[&str]| {
-            self.flags()
+            node::without_no_database(self.flags())
                 .iter()
                 .any(|given| names.contains(&given.flag.as_str()))
         };
@@ -222,10 +220,7 @@ impl SetupArgs {
     ) -> Result<Prepared, CliError> {
         let service = (self.service && chores.is_none()).then(|| Service::plan(&node.settings));
         let service = service.transpose()?;
-        let is_root = (service.as_ref().map(Service::is_root))
-            .or_else(|| chores.as_ref()?.is_root())
-            .unwrap_or_else(|| rustix::process::geteuid().is_root());
-        for warning in node.loaded.access_warnings(is_root) {
+        for warning in node.loaded.access_warnings() {
             output.remark(format_args!("warning: {}; {}", warning.fact, warning.next));
         }
         Ok(Prepared {
@@ -270,6 +265,8 @@ impl Init {
         let mut flags = self.setup.flags();
         if self.setup.detect {
             flags.extend(basic_agent_setup::id::for_first(&flags, self.setup.service));
+        } else if !self.recovery.is_given() {
+            flags = node::require_database_choice(flags)?;
         }
         if recovery.is_none() {
             recovery = block_on(self.recovery.open(&flags, output))?;
@@ -294,10 +291,10 @@ impl Init {
             reproduced
                 .iter()
                 .try_for_each(|host| host.note_idle_services(output))?;
-            return self.report(&node, &identity, secret, output);
+            return self.report(&node, &identity, &secret, output);
         }
         node.write()?;
-        self.report(&node, &identity, secret, output)?;
+        self.report(&node, &identity, &secret, output)?;
         if let Some(service) = service {
             service.install(&node, output)?;
             Service::start(true, Some(config), output)?;
@@ -339,14 +336,14 @@ impl Init {
         &self,
         node: &NewNode,
         identity: &Identity,
-        secret: PeerSecret,
+        secret: &PeerSecret,
         output: &mut Output,
     ) -> Result<(), CliError> {
         if self.recovery.follows() {
             return self.report_standby_site(node, identity, output);
         }
         let config = &node.loaded.config;
-        let token = token_of(config, secret)?.expose();
+        let token = token_of(config, secret, SystemTime::now() + LIFETIME)?.expose();
         let run = self.setup.run_command(node);
         let service = if self.setup.service { " --service" } else { "" };
         let is_planned = self.setup.detect || self.recovery.is_given();
@@ -360,9 +357,9 @@ impl Init {
             )
         };
         let join = if node.settings.mirror {
-            format!("basic-agent setup {token}")
+            "basic-agent setup -".to_owned()
         } else {
-            format!("basic-agent join {token}{detect}{service}{address}")
+            format!("basic-agent join -{detect}{service}{address}")
         };
         let database = database::settings(config, identity.id.as_str())
             .map(|settings| match primary::settings(config, "") {
@@ -399,7 +396,8 @@ impl Init {
         }
         let sudo = if self.setup.service { "sudo " } else { "" };
         output.remark(format_args!(
-            "to add a node, run this on it{same_flags} (the token is a secret):\n  {sudo}{join}"
+            "to add a node, run this on it{same_flags}:\n  {sudo}{join}\nit asks for this token, which is a secret and is valid for {}; `{sudo}basic-agent token` prints a new one:",
+            crate::time::age(LIFETIME)
         ));
         output.text(&format!("{token}\n"))
     }

@@ -1,18 +1,18 @@
 //! `join`: sets up a node from a join token and checks that the cluster is reachable.
 //!
-//! A node that is already set up, such as a removed one, keeps its configuration. The token's secret replaces the
+//! A node that is already set up, such as a removed one, keeps its configuration. The cluster's secret replaces the
 //! one in the data directory, and the node counts as newly joined.
 
 use std::io::{self, IsTerminal as _, Read as _};
 use std::time::SystemTime;
 
 use basic_agent_config::{Environment, FlagValue, write_secret};
-use basic_agent_control::keys::JoinToken;
+use basic_agent_control::keys::{Admission, JoinToken};
 use basic_agent_setup::join::{
-    Attempt, Outcome, choices_of, contact, kept, place_of_secret, refuse_taken, with_access,
-    with_own_address, with_seeds,
+    Attempt, Outcome, choices_of, contact, kept, place_of_secret, redeem, refuse_taken,
+    with_cluster_choices, with_own_address, with_seeds,
 };
-use basic_agent_setup::node::NewNode;
+use basic_agent_setup::node::{self, NewNode};
 use basic_agent_setup::plan::Origin;
 use basic_agent_setup::systemd::service::Service;
 use basic_membership::{Identity, NodeId};
@@ -29,8 +29,8 @@ const INPUT_MAX: u64 = 64 << 10;
 /// Flags of `join`.
 #[derive(Debug, Args)]
 pub(super) struct Join {
-    /// The token, or `-` to read it from standard input [env: BASIC_AGENT_JOIN_TOKEN]
-    #[arg(value_name = "TOKEN")]
+    /// Read the token from standard input. Without this, it is taken from BASIC_AGENT_JOIN_TOKEN
+    #[arg(value_name = "-")]
     token: Option<String>,
     #[command(flatten)]
     setup: SetupArgs,
@@ -51,11 +51,14 @@ impl Join {
     ) -> Result<(), CliError> {
         let token = self.token(environment, output)?;
         let file = self.setup.file()?;
+        let admission = redeem(&token)?;
         let flags = self.setup.flags();
         let mut reproduced = None;
         if self.setup.reproduces {
-            let (choices, contact) =
-                choices_of(&self.with_address_and_id(flags.clone(), &token), &token)?;
+            let (choices, contact) = choices_of(
+                &self.with_address_and_id(flags.clone(), &admission),
+                &admission,
+            )?;
             reproduced = Some(basic_agent_setup::reproduce::from_cluster(
                 &choices,
                 contact,
@@ -76,21 +79,21 @@ impl Join {
         } = if is_kept && self.setup.detect {
             return Err(SetupError::FileExists { path: file }.into());
         } else if is_kept {
-            self.setup.check(kept(file, &flags, &token)?, output)?
+            self.setup.check(kept(file, &flags, &admission)?, output)?
         } else if self.setup.detect {
-            let flags = self.with_address_and_id(flags, &token);
-            let (choices, contact) = choices_of(&flags, &token)?;
+            let flags = self.with_address_and_id(flags, &admission);
+            let (choices, contact) = choices_of(&flags, &admission)?;
             let origin = (Origin::Cluster(choices.into()), Some(contact));
             self.setup
                 .prepare(file, flags, transaction, origin, output)?
         } else {
             // A witness cannot take `--detect`, and is of use only on another host than the cluster's.
-            let flags = if flags.iter().any(|it| it.flag == "--witness") {
-                self.with_address_and_id(flags, &token)
+            let flags = if node::is_witness(&flags) {
+                self.with_address_and_id(flags, &admission)
             } else {
-                with_seeds(flags, &token)
+                with_seeds(flags, &admission)
             };
-            let flags = with_access(flags, &token);
+            let flags = with_cluster_choices(flags, &admission)?;
             self.setup
                 .prepare(file, flags, None, (Origin::App, None), output)?
         };
@@ -98,23 +101,23 @@ impl Join {
         let configured = config.node.id.as_ref().map(|id| id.as_str().parse());
         let configured: Option<NodeId> = configured.transpose().map_err(SetupError::Name)?;
         if let Some(id) = configured.as_ref().filter(|_| !self.setup.force) {
-            refuse_taken(id, config, &token)?;
+            refuse_taken(id, config, &admission)?;
         }
-        basic_agent_setup::join::adopt_generation(configured.as_ref(), config, &token)?;
+        basic_agent_setup::join::adopt_generation(configured.as_ref(), config, &admission)?;
         // Check this before marking the node as rejoined, or a failed join would still undo its
         // removal.
-        let place = place_of_secret(&node.loaded, token.secret())?;
+        let place = place_of_secret(&node.loaded, &admission.secret)?;
         let identity = Identity::rejoin(&config.node.data_dir, configured, SystemTime::now())
             .map_err(SetupError::Identity)?;
         if let Some(path) = place {
-            write_secret(path, token.secret())?;
+            write_secret(path, &admission.secret)?;
         }
         // Write the file last, so that a failure leaves nothing that blocks another attempt.
         if !is_kept && chores.is_none() {
             node.write()?;
         }
 
-        let attempts = contact(&identity.id, config, &token)?;
+        let attempts = contact(&identity.id, config, &admission)?;
         self.report(&node, identity.id.as_str(), &attempts, output)?;
         if let Some(chores) = chores {
             chores.finish(&node, output)?;
@@ -135,9 +138,9 @@ impl Join {
     }
 
     /// Adds the token's seeds, and this host's address and name unless the flags give them.
-    fn with_address_and_id(&self, flags: Vec<FlagValue>, token: &JoinToken) -> Vec<FlagValue> {
-        let mut flags = with_seeds(with_own_address(flags, token), token);
-        let id = basic_agent_setup::id::for_joining(&flags, self.setup.service, token);
+    fn with_address_and_id(&self, flags: Vec<FlagValue>, admission: &Admission) -> Vec<FlagValue> {
+        let mut flags = with_seeds(with_own_address(flags, admission), admission);
+        let id = basic_agent_setup::id::for_joining(&flags, self.setup.service, admission);
         flags.extend(id);
         flags
     }
@@ -182,11 +185,7 @@ impl Join {
                 let text = basic_os::text::read_from(input).map_err(SetupError::Input)?;
                 Ok(text.parse()?)
             }
-            Some(text) => {
-                let token = text.parse()?;
-                output.remark("the token is a secret, and your shell may keep this command in its history; `basic-agent join -` reads it from standard input");
-                Ok(token)
-            }
+            Some(_) => Err(SetupError::TokenAsArgument),
             None => {
                 let text = environment.join_token().ok_or(SetupError::NoToken)?;
                 // Lossy conversion is safe: the replacement character is not valid in a token

@@ -157,7 +157,7 @@ enum Command {
     Manpages(completions::Manpages),
     /// Protect this server; with a token, make an empty host the same server.
     ///
-    /// On the server, it is `init --detect --service --closed --public=passthrough --mirror`. With a token or with --recover,
+    /// On the server, it is `init --detect --service --public --mirror`. With `-` or with --recover,
     /// it first installs the server's packages, creates its accounts, and copies its code and its settings.
     #[command(mut_args(help::only_usual_flags), after_help = help::SETUP_EXAMPLE)]
     Setup(setup::Setup),

@@ -69,6 +69,9 @@ pub(super) struct Remove {
     /// Do not ask for confirmation, even if the node is running.
     #[arg(long)]
     yes: bool,
+    /// Remove the node even if it may have the only copy of acknowledged writes, which are then lost.
+    #[arg(long)]
+    lose_writes: bool,
 }
 
 /// A share of the load.
@@ -87,6 +90,8 @@ pub(super) enum Verb {
     Revive,
     Weight,
     Remove,
+    /// Removes a node together with the writes that only it has.
+    Abandon,
     /// Removes a server, which has no agent to stop and cannot rejoin.
     Unregister,
 }
@@ -106,7 +111,7 @@ impl Verb {
             Self::Fail => "fail",
             Self::Revive => "revive",
             Self::Weight => "weight",
-            Self::Remove | Self::Unregister => "remove",
+            Self::Remove | Self::Abandon | Self::Unregister => "remove",
         }
     }
 
@@ -117,7 +122,9 @@ impl Verb {
             Self::Undrain => "accepts requests",
             Self::Fail => "is marked as failed",
             Self::Revive => "is not marked as failed by an operator",
-            Self::Remove => "is removed; it can only rejoin with `basic-agent join TOKEN`",
+            Self::Remove | Self::Abandon => {
+                "is removed; it can only rejoin with `basic-agent join -`"
+            }
             Self::Unregister => "is removed; `basic-agent register` brings it back",
             Self::Weight => match decision.weight {
                 Some(weight) => return format!("has the weight {weight}"),
@@ -158,6 +165,7 @@ impl Remove {
         let known = members.members.iter().find(|member| member.id == *node);
         let verb = match known.map(|member| member.agent) {
             Some(false) => Verb::Unregister,
+            _ if self.lose_writes => Verb::Abandon,
             _ => Verb::Remove,
         };
         let stores = crate::public::stores(client, output).await;
@@ -166,7 +174,7 @@ impl Remove {
             output.remark(format_args!("warning: {}", Printable::plain(&loss)));
         }
         if let Some(state) = known.and_then(running_state)
-            && verb == Verb::Remove
+            && verb != Verb::Unregister
             && !self.yes
         {
             confirm(node, state)?;
@@ -241,16 +249,22 @@ impl Decide {
         let body = request.to_string().into();
         let node = Target::new("/v1/members").segment(&self.node);
         let target = match verb {
-            Verb::Remove | Verb::Unregister => node,
+            Verb::Remove | Verb::Abandon | Verb::Unregister => node,
             verb => node.segment(verb.path()),
         };
         let target = match self.force {
             true => target.parameter("force", "true"),
             false => target,
         };
+        let target = match verb {
+            Verb::Abandon => target.parameter("lose_writes", "true"),
+            _ => target,
+        };
         let response = match verb {
             Verb::Weight => client.put(target, body).await?,
-            Verb::Remove | Verb::Unregister => client.delete_with(target, body).await?,
+            Verb::Remove | Verb::Abandon | Verb::Unregister => {
+                client.delete_with(target, body).await?
+            }
             _ => client.post(target, body).await?,
         };
         let decided: Decided = response.json()?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{env, io};
 
 use basic_agent_setup::replaced;
+use basic_agent_wiring::error::RunError;
 use basic_agent_wiring::generations;
 use clap::Args;
 
@@ -32,7 +33,7 @@ pub(super) struct Run {
     pub(super) settings: SettingsArgs,
     /// The server to launch and supervise, with its arguments.
     #[arg(last = true)]
-    command: Vec<String>,
+    pub(super) command: Vec<String>,
 }
 
 impl Run {
@@ -52,7 +53,15 @@ impl Run {
         if !self.command.is_empty() {
             sources.flags.push(command_flag(&self.command));
         }
-        let loaded = Config::load(&sources)?;
+        let mut loaded = Config::load(&sources)?;
+        let is_root = rustix::process::geteuid().is_root();
+        let upgrade = loaded.write_upgrade(is_root);
+        if matches!(upgrade, Ok(true)) {
+            loaded = Config::load(&sources)?;
+        }
+        if is_root {
+            loaded.refuse_root_commands()?;
+        }
         let settings = loaded.settings();
         launch::check_in(
             settings.launch.command.words(),
@@ -60,6 +69,23 @@ impl Run {
         )?;
         let secret = loaded.peer_secret.read_or_create()?;
         telemetry::init(&settings.log)?;
+        match upgrade {
+            Ok(has_changed) => {
+                let path = settings.node.data_dir.clone();
+                let unusable =
+                    |source| CliError::Agent(Box::new(RunError::DataDir { path, source }));
+                loaded.mark_upgraded().map_err(unusable)?;
+                if has_changed {
+                    tracing::info!(
+                        "the configuration file now names the choices of the earlier release"
+                    );
+                }
+            }
+            Err(error) => tracing::warn!(
+                %error,
+                "cannot write the choices of the earlier release into the configuration file; they still apply, and `basic-agent config show --origin` shows them"
+            ),
+        }
         if let Some(file) = loaded.peer_secret.overridden() {
             let file = file.display();
             tracing::warn!(%file, "BASIC_AGENT_PEER_SECRET differs from the secret in the file and takes precedence");

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser as _;
 
+use super::settings::command_flag;
 use super::{Cli, Command};
 use basic_agent_config::FlagValue;
 
@@ -72,10 +73,12 @@ fn read(pid: u32, file: Option<&Path>) -> Option<Agent> {
     else {
         return None;
     };
+    let mut flags = run.settings.flags().to_vec();
+    flags.extend((!run.command.is_empty()).then(|| command_flag(&run.command)));
     Some(Agent {
         pid,
         file: run.settings.file(),
-        flags: run.settings.flags().to_vec(),
+        flags,
     })
 }
 

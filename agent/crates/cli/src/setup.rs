@@ -21,8 +21,8 @@ const MANUAL: &str = "/usr/share/doc/basic-agent";
 #[derive(Debug, Args)]
 #[command(mut_args(without_implied))]
 pub(super) struct Setup {
-    /// On an empty host, the token that `setup` has printed on the server, or `-` to read it from standard input.
-    #[arg(value_name = "TOKEN", conflicts_with = "recover")]
+    /// On an empty host: read the token that `setup` has printed on the server from standard input.
+    #[arg(value_name = "-", conflicts_with = "recover")]
     token: Option<String>,
     #[command(flatten)]
     init: Init,
@@ -72,7 +72,7 @@ pub(super) fn note_missing(settings: &Settings, output: &mut Output) {
 /// `setup` implies these flags, so no other needs them.
 fn without_implied(flag: Arg) -> Arg {
     match flag.get_id().as_str() {
-        "detect" | "service" | "closed" | "mirror" => flag.requires(Resettable::Reset).hide(true),
+        "detect" | "service" | "mirror" => flag.requires(Resettable::Reset).hide(true),
         "public" => flag
             .requires(Resettable::Reset)
             .long_help(None)

@@ -11,6 +11,7 @@ use clap::{Args, Subcommand};
 
 use super::CliError;
 use super::client::{Client, Target};
+use super::data::ReadArgs;
 use super::document::read_document;
 use super::flags::{ClientArgs, FormatArgs};
 use super::output::{Colour, Output};
@@ -32,6 +33,9 @@ pub(super) struct Put {
     /// standard input.
     #[arg(value_name = "FILE", default_value = "-")]
     file: String,
+    /// local accepts the task once this node has it. By default, a second node must have it on disk too.
+    #[arg(long, value_name = "local")]
+    acks: Option<String>,
     #[command(flatten)]
     client: ClientArgs,
     #[command(flatten)]
@@ -43,6 +47,8 @@ pub(super) struct Get {
     /// The id of the task.
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     id: String,
+    #[command(flatten)]
+    read: ReadArgs,
     #[command(flatten)]
     client: ClientArgs,
     #[command(flatten)]
@@ -92,7 +98,8 @@ impl Put {
             "-" => read_document("-", io::stdin())?,
             file => read_document(&format!("@{file}"), io::stdin())?,
         };
-        let response = client.post(Target::new("/v1/sync/tasks"), task).await?;
+        let target = Target::new("/v1/sync/tasks").optional("acks", self.acks.as_deref());
+        let response = client.post(target, task).await?;
         if self.format.json {
             return output.document(&response.body);
         }
@@ -107,7 +114,7 @@ impl Put {
 impl Get {
     async fn execute(self, client: &Client, output: &mut Output) -> Result<(), CliError> {
         let target = Target::new("/v1/sync/tasks").segment(&self.id);
-        let response = client.get(target).await?;
+        let response = self.read.client(client).get(target).await?;
         if self.format.json {
             return output.document(&response.body);
         }

@@ -38,6 +38,9 @@ pub(super) struct Uninstall {
     /// Do not ask.
     #[arg(long)]
     yes: bool,
+    /// Go on even if a node that leaves the cluster may have the only copy of acknowledged writes.
+    #[arg(long)]
+    lose_writes: bool,
     #[command(flatten)]
     credentials: CredentialArgs,
 }
@@ -98,8 +101,8 @@ impl Uninstall {
         }
         confirm(&lines, self.yes, output)?;
         match (&cluster, role) {
-            (Some(cluster), Role::Writer) => cluster.dissolve(output)?,
-            (Some(cluster), Role::Standby) => cluster.depart(output)?,
+            (Some(cluster), Role::Writer) => cluster.dissolve(self.lose_writes, output)?,
+            (Some(cluster), Role::Standby) => cluster.depart(self.lose_writes, output)?,
             (None, _) => {}
         }
         host.finish(removal, output)?;
@@ -250,7 +253,7 @@ impl Cluster {
     }
 
     /// Removes the other nodes, so that none takes over when this one stops.
-    fn dissolve(&self, output: &mut Output) -> Result<(), CliError> {
+    fn dissolve(&self, lose_writes: bool, output: &mut Output) -> Result<(), CliError> {
         if !self.responds {
             return Ok(());
         }
@@ -270,9 +273,12 @@ impl Cluster {
                 why: Some("uninstall".to_owned())
             })
             .to_string();
-            let target = Target::new("/v1/members")
+            let mut target = Target::new("/v1/members")
                 .segment(node)
                 .parameter("force", "true");
+            if lose_writes {
+                target = target.parameter("lose_writes", "true");
+            }
             block_on(async { Ok(self.agent.client().delete_with(target, body.into()).await?) })?;
             let has_stopped = || {
                 let listed = self.agent.get::<Members>("/v1/members");
@@ -326,7 +332,7 @@ impl Cluster {
     }
 
     /// Stops this node's agent in order, and has another node remove it.
-    fn depart(&self, output: &mut Output) -> Result<(), CliError> {
+    fn depart(&self, lose_writes: bool, output: &mut Output) -> Result<(), CliError> {
         if self.others.is_empty() || doctor::is_removed(&self.agent.loaded.config.node.data_dir) {
             return Ok(());
         }
@@ -337,14 +343,20 @@ impl Cluster {
         stopped.map_err(|error| failure(format!("cannot stop the agent: {error}")))?;
         let connector = self.agent.connector(&self.own_id)?;
         let peers = Vec::from_iter(self.others.iter().filter_map(|(_, address)| *address));
-        if let Err(error) = block_on(async {
-            Ok(departure::announce(&connector, &peers, &self.own_id, user()).await)
-        })? {
-            output.remark(format_args!(
+        let announcing = departure::announce(&connector, &peers, &self.own_id, user(), lose_writes);
+        match block_on(async { Ok(announcing.await) })? {
+            Ok(None) => {}
+            Ok(Some(refusal)) => {
+                return Err(failure(format!(
+                    "{}. Its agent is stopped, and nothing else was changed\n  next: run `sudo systemctl start basic-agent`, and repeat the command once `basic-agent status` shows an in-sync standby. --lose-writes gives up those writes instead",
+                    shown(&refusal.reason)
+                )));
+            }
+            Err(error) => output.remark(format_args!(
                 "warning: the cluster still counts on this node: {}. Run `basic-agent remove {}` on another host",
                 shown(&error.to_string()),
                 self.own_id
-            ));
+            )),
         }
         Ok(())
     }

@@ -90,6 +90,14 @@ impl Client {
         client
     }
 
+    /// A copy of the client whose requests first wait for the writes that the other nodes have.
+    pub fn reading_latest(&self) -> Self {
+        let mut client = self.clone();
+        let latest = http::HeaderValue::from_static("latest");
+        client.connection.headers.insert("basic-read", latest);
+        client
+    }
+
     /// Sends a `GET` for `target`.
     pub async fn get(&self, target: Target) -> Result<Response, ClientError> {
         self.request(Method::GET, target, None).await

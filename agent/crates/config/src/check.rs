@@ -29,7 +29,7 @@ pub(super) fn conflicts(
         seeds(config),
         secret(config, secret_is_given),
         certificate(config),
-        api(config),
+        api(config, origins),
         app(config),
         absence(config),
     ];
@@ -276,9 +276,12 @@ fn incomplete(keys: &[(KeyId, bool)], needed: &'static str) -> Option<Found> {
     })
 }
 
-fn api(config: &Config) -> Vec<Found> {
+fn api(config: &Config, origins: &Origins) -> Vec<Found> {
     let listen = config.api.listen;
-    let secured = config.access.auth != crate::Auth::Auto || config.access.tls_cert.is_some();
+    // Tokens cross the network in plain text only if the user has named a mode that needs them.
+    let is_named = origins.of_key(api::AUTH.id()) != Some(&Origin::Default);
+    let takes_tokens = is_named && config.access.auth != crate::Auth::Auto;
+    let secured = takes_tokens || config.access.tls_cert.is_some();
     if listen.ip().is_loopback() || config.peer.insecure || secured {
         return Vec::new();
     }

@@ -78,7 +78,7 @@ pub enum Conflict {
     },
     /// An API that other hosts reach.
     #[error(
-        "{listen} can be reached from other hosts, and the API has no TLS; set [api] tls_cert and tls_key, set [api] auth to remote for tokens over plain HTTP, listen on 127.0.0.1, or pass --insecure on a trusted network"
+        "{listen} can be reached from other hosts, and the API has no TLS; set [api] tls_cert and tls_key, set [api] auth to accounts for tokens over plain HTTP, listen on 127.0.0.1, or pass --insecure on a trusted network"
     )]
     ApiExposed {
         /// The address listened on.

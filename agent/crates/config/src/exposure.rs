@@ -1,13 +1,11 @@
 //! What the settings leave open to other accounts of the host.
-//!
-//! These are warnings and not findings, because they describe released defaults: they raise no alert.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use basic_agent_api_types::access::AccessWarning;
 
-use crate::{Auth, Loaded};
+use crate::Loaded;
 
 /// This file is in the data directory while `access close` is in force.
 pub const CLOSED_FILE_NAME: &str = "api-closed";
@@ -28,16 +26,9 @@ impl Loaded {
         self.config.node.data_dir.join(CLOSED_FILE_NAME).exists()
     }
 
-    /// The warnings for an agent with these settings. `is_root` says whether it runs as root.
+    /// The warnings for an agent with these settings.
     #[doc(hidden)]
-    pub fn access_warnings(&self, is_root: bool) -> Vec<AccessWarning> {
-        let is_open = self.config.access.auth != Auth::Always && !self.is_closed_by_command();
-        let api = (is_root && is_open).then(|| AccessWarning {
-            fact:
-                "every account on this host can administer the agent, which runs as root (api.auth)"
-                    .to_owned(),
-            next: "`sudo basic-agent access close` closes the API on all nodes".to_owned(),
-        });
+    pub fn access_warnings(&self) -> Vec<AccessWarning> {
         let files = SECRET_KEYS.into_iter().flat_map(|key| self.texts_of(key));
         let exposed = files.filter(|path| is_world_readable(path.as_ref()));
         let exposed = exposed.map(|path| AccessWarning {
@@ -45,7 +36,7 @@ impl Loaded {
             next: "run `chmod o-r` on it; the accounts that need it must own it or be in its group"
                 .to_owned(),
         });
-        api.into_iter().chain(exposed).collect()
+        exposed.collect()
     }
 
     /// The values of the keys with this name, in any table.

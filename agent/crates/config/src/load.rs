@@ -14,6 +14,7 @@ mod reader;
 mod redis;
 mod sink;
 mod stores;
+pub mod upgrade;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -98,6 +99,7 @@ impl Config {
         let settings = Settings::new(&config, &reader.application);
         reader.check_continuous(&settings);
         reader.check_mirror(&settings);
+        reader.check_pages(&settings);
         reader.check_stores(&settings);
         let Reader {
             mut problems,
@@ -164,9 +166,27 @@ impl Reader {
         labels
     }
 
+    /// Whether `--insecure` is given for an API that other hosts reach.
+    fn is_api_insecure(&self) -> bool {
+        let listen = self.peek(&schema::api::LISTEN);
+        self.peek(&schema::peer::INSECURE) == Some(true)
+            && listen.is_some_and(|address| !address.ip().is_loopback())
+    }
+
     /// Also fills in `application.accounts`.
     fn auth(&mut self) -> Auth {
-        let mode = self.required(&schema::api::AUTH);
+        let mut mode = self.required(&schema::api::AUTH);
+        // `--insecure` with an address for other hosts names the choice of an API without tokens.
+        if !self.is_given(schema::api::AUTH.id()) && self.is_api_insecure() {
+            mode = AuthMode::Tokens(Auth::Auto);
+            let shown = self.effective.last_mut().expect("it has just been read");
+            shown.value = "auto".into();
+            shown.unredacted = "auto".into();
+        }
+        if mode == AuthMode::Accounts && !cfg!(target_os = "linux") {
+            let expected = "possible on this system, which does not report a connection's account; choose \"always\" or \"remote\"";
+            self.refuse(schema::api::AUTH.id(), "accounts".to_owned(), expected);
+        }
         self.application.accounts = AccountsConfig {
             is_closed: mode == AuthMode::Accounts,
             admin_group: self.required(&schema::api::ADMIN_GROUP).0,

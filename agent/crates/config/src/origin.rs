@@ -8,6 +8,8 @@ use std::path::PathBuf;
 pub enum Origin {
     /// The built-in default.
     Default,
+    /// A choice from before an upgrade that the configuration file does not name.
+    Upgrade,
     /// The configuration file as a whole, such as one that cannot be read.
     WholeFile {
         /// The file.
@@ -38,6 +40,7 @@ impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => f.write_str("default"),
+            Self::Upgrade => f.write_str("kept by an upgrade"),
             Self::WholeFile { path } => write!(f, "file {}", path.display()),
             Self::File { path, line, .. } => write!(f, "file {}:{line}", path.display()),
             Self::Environment { variable } => write!(f, "environment {variable}"),

@@ -155,7 +155,7 @@ impl std::error::Error for ConfigErrors {}
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.origin {
-            Origin::Default => {}
+            Origin::Default | Origin::Upgrade => {}
             Origin::WholeFile { path } => write!(f, "{}: ", path.display())?,
             Origin::File { path, line, column } => {
                 write!(f, "{}:{line}:{column}: ", path.display())?;

@@ -92,7 +92,7 @@ impl PublicConfig {
         if self.is_passthrough() {
             "--public=passthrough"
         } else {
-            "--public"
+            "--public=proxy"
         }
     }
 }

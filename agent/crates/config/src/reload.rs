@@ -87,6 +87,7 @@ pub struct LiveConfig {
     local: Layer,
     shared: Layer,
     restart_required: Vec<String>,
+    is_root: bool,
 }
 
 impl LiveConfig {
@@ -96,8 +97,15 @@ impl LiveConfig {
             local: running.origins.layer.clone(),
             shared: Layer::default(),
             restart_required: Vec::new(),
+            is_root: false,
             running,
         }
+    }
+
+    /// Says whether the agent runs as root, and so refuses a command without a user.
+    #[must_use]
+    pub fn with_root(self, is_root: bool) -> Self {
+        Self { is_root, ..self }
     }
 
     /// The settings in force.
@@ -173,7 +181,11 @@ impl LiveConfig {
 
     fn with(&self, shared: Layer, local: Layer) -> Result<Self, ConfigErrors> {
         let Origins { sources, layer, .. } = &self.running.origins;
-        let wanted = Config::resolve(sources, shared.clone().then(local.clone()))?.origins;
+        let wanted = Config::resolve(sources, shared.clone().then(local.clone()))?;
+        if self.is_root {
+            wanted.refuse_root_commands()?;
+        }
+        let wanted = wanted.origins;
         let keeping = |is_fixed: fn(Scope) -> bool| {
             let reloaded = only(&wanted.layer, |scope| !is_fixed(scope));
             Config::resolve(sources, only(layer, is_fixed).then(reloaded))
@@ -188,6 +200,7 @@ impl LiveConfig {
             running,
             local,
             shared,
+            is_root: self.is_root,
         })
     }
 }

@@ -153,7 +153,7 @@ pub(crate) fn variables(template: &str) -> Result<HashSet<String>, String> {
 impl SinkMapping {
     /// Whether a field of this name must not leave the cluster.
     pub fn is_secret(&self, name: &str) -> bool {
-        const ENDINGS: [&str; 13] = [
+        const ENDINGS: [&str; 16] = [
             "pwd",
             "pwdhash",
             "pwhash",
@@ -167,10 +167,15 @@ impl SinkMapping {
             "accesskey",
             "apikey",
             "privatekey",
+            "activationkey",
+            "authkey",
+            "sessionkey",
         ];
         let mut plain = name.to_ascii_lowercase();
         plain.retain(char::is_alphanumeric);
-        plain.contains("passw")
+        // WordPress and Drupal keep their hashes in these. As an ending, `pass` would match `bypass`.
+        matches!(plain.as_str(), "pass" | "userpass")
+            || plain.contains("passw")
             || ENDINGS.iter().any(|ending| plain.ends_with(ending))
             || self
                 .secret_fields

@@ -21,6 +21,10 @@ pub struct Sources {
 
 impl Sources {
     pub(super) fn read(&self) -> Layer {
+        self.read_as_given().with_upgrade()
+    }
+
+    pub(super) fn read_as_given(&self) -> Layer {
         let overrides = self.environment.read().then(flag::read(&self.flags));
         let file = self.read_file().with_backup_setup(&overrides);
         file.then(overrides)

@@ -159,6 +159,12 @@ impl Rpc {
         stream::iter(calls).buffered(CALLS_MAX).collect().await
     }
 
+    /// Whether a member has stopped. [`Rpc::call_all`] leaves those out.
+    pub fn has_stopped_member(&self) -> bool {
+        let members = self.cluster.members();
+        members.iter().any(|it| it.state == MemberState::Left)
+    }
+
     /// Serves calls until the peer port closes.
     pub async fn serve(self, mut incoming: mpsc::Receiver<Incoming>) {
         let mut calls = JoinSet::new();

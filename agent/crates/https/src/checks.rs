@@ -110,11 +110,11 @@ fn explain(address: SocketAddr, error: &io::Error, host: &HostChecks) -> String 
 fn advise(program: &str) -> &'static str {
     match program {
         "nginx" | "openresty" | "apache2" | "httpd" => {
-            "`sudo basic-agent configure --public` moves it behind the proxy on every node. If the agent is no service, give it an address such as 127.0.0.1:8080, and make [app] url match"
+            "`sudo basic-agent configure --public=proxy` moves it behind the proxy on every node. If the agent is no service, give it an address such as 127.0.0.1:8080, and make [app] url match"
         }
         "caddy" => "Caddy orders its own certificates, so add the name to its Caddyfile instead",
         "docker-proxy" => {
-            "If that container has no certificates of its own, `sudo basic-agent configure --public` moves it behind the proxy on every node"
+            "If that container has no certificates of its own, `sudo basic-agent configure --public=proxy` moves it behind the proxy on every node"
         }
         _ => "Give it an address such as 127.0.0.1:8080, and make [app] url match",
     }

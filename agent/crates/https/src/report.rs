@@ -200,7 +200,7 @@ impl Monitored for Certificates {
                     .subject(format!("port {port}"))
                     .cause(cause)
                     .evidence(format!("`sudo ss -ltnp 'sport = :{port}'` on that host names the program that has it"))
-                    .next("if that is the web server, run `sudo basic-agent configure --public` on the writer; otherwise stop it. The agent keeps trying")
+                    .next("if that is the web server, run `sudo basic-agent configure --public=proxy` on the writer; otherwise stop it. The agent keeps trying")
             }));
         }
         findings

@@ -206,6 +206,10 @@ impl Reception {
         {
             return links.admit(key, start).await;
         }
+        let invitations = self.credentials.invitations();
+        if let Some(invitation) = invitations.find(&start.client_hello()) {
+            return invitations.admit(invitation, start, address).await;
+        }
         let current = self.credentials.current();
         let alpn = |protocol: &Protocol| self.credentials.alpn(*protocol);
         let config = current.server_config(self.protocols.iter().map(alpn).collect());

@@ -22,6 +22,7 @@ use super::certificate_files::{CertificateFileError, CertificateFiles, FileCerti
 use super::certificates::Derived;
 use super::generation::Generation;
 use super::handshake::NameRefusal;
+use super::invitation::Invitations;
 use super::name::{AgentUri, Naming, PeerName};
 use super::protocol::Protocol;
 use super::secret::PeerKeys;
@@ -40,6 +41,7 @@ struct Shared {
     identity: AgentUri,
     naming: Naming,
     current: ArcSwap<Tls>,
+    invitations: Invitations,
 }
 
 impl Credentials {
@@ -94,6 +96,11 @@ impl Credentials {
             }
         }
         Ok(())
+    }
+
+    /// The secrets whose invitations a listener accepts; none at first.
+    pub fn invitations(&self) -> &Invitations {
+        &self.shared.invitations
     }
 
     /// Reads the files again, for connections from now on.
@@ -155,6 +162,7 @@ impl Credentials {
                 identity,
                 naming,
                 current: ArcSwap::from_pointee(tls),
+                invitations: Invitations::default(),
             }),
             scope: Arc::from(""),
         }

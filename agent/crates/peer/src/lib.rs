@@ -3,7 +3,7 @@
 //! This crate owns the UDP socket and TCP listener of `[peer] listen`, the certificates (derived from the cluster
 //! secrets or read from files) and every TLS handshake. It provides the bound UDP socket, authenticated
 //! [`PeerStream`]s by [`Protocol`], and a [`Connector`] that opens such streams. Its users never handle TLS.
-//! [`framing`] splits a stream into messages.
+//! [`framing`] splits a stream into messages, and an [`Invitation`] lets a new node fetch the cluster's secret.
 //!
 //! Binding ([`BindError`]), loading certificates ([`CredentialsError`]) and connecting ([`ConnectError`]) can fail.
 //! Input from an unauthenticated client can only cause a [`Refusal`], which is counted and logged at a limited rate.
@@ -18,6 +18,7 @@ mod credentials;
 pub mod framing;
 mod generation;
 mod handshake;
+mod invitation;
 pub mod large_frames;
 pub mod link;
 mod name;
@@ -39,6 +40,7 @@ pub use client_certificate::ClientCertificate;
 pub use connect::{ConnectError, Connector};
 pub use credentials::{Credentials, CredentialsError};
 pub use handshake::Refusal;
+pub use invitation::{Invitation, Invitations, RedeemError};
 pub use name::PeerName;
 pub use protocol::Protocol;
 pub use secret::PeerKeys;

@@ -192,9 +192,19 @@ pub enum SetupError {
     },
     /// No token was given.
     #[error(
-        "no token was given: pass it as the argument, on standard input (`-`), or in BASIC_AGENT_JOIN_TOKEN; `basic-agent token` on a node of the cluster prints one"
+        "no token was given: pass it on standard input (`-`), or in BASIC_AGENT_JOIN_TOKEN; `basic-agent token` on a node of the cluster prints one"
     )]
     NoToken,
+    /// The token was given as an argument.
+    #[error(
+        "a token is not accepted as an argument, which every account can read in the process list. Nothing was changed\n  next: write `-` in its place, and paste it or give it on standard input. If this host has accounts that you do not trust, also end that token: `basic-agent keys rotate`, and then `basic-agent keys retire` for the old key"
+    )]
+    TokenAsArgument,
+    /// Nothing says whether the app has a database.
+    #[error(
+        "it is unknown whether the app has a database, and each node would serve its own data. Nothing was changed\n  next: give --detect to find it, --database URL to name it, or --database none if the app has none or all nodes already share one"
+    )]
+    NoDatabaseChoice,
     /// The token cannot be read from standard input.
     #[error("the token cannot be read from standard input")]
     Input(#[source] io::Error),
@@ -246,6 +256,8 @@ impl SetupError {
             | Self::SecretElsewhere { .. }
             | Self::Path { .. }
             | Self::NoToken
+            | Self::TokenAsArgument
+            | Self::NoDatabaseChoice
             | Self::IdTaken { .. }
             | Self::Token(_)
             | Self::Name(_) => 2,

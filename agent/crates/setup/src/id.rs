@@ -4,7 +4,7 @@ use std::net::{ToSocketAddrs as _, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::FlagValue;
-use basic_agent_control::keys::JoinToken;
+use basic_agent_control::keys::Admission;
 use basic_membership::{Identity, NodeId};
 
 use crate::join::refuse_taken;
@@ -17,10 +17,14 @@ pub fn for_first(flags: &[FlagValue], is_service: bool) -> Option<FlagValue> {
 }
 
 /// The same for a joining node, unless a live member has that name or may take it. `flags` have the token's seeds.
-pub fn for_joining(flags: &[FlagValue], is_service: bool, token: &JoinToken) -> Option<FlagValue> {
+pub fn for_joining(
+    flags: &[FlagValue],
+    is_service: bool,
+    admission: &Admission,
+) -> Option<FlagValue> {
     let id = unclaimed(flags, is_service)?;
     // Several nodes on one host may be set up before any of them has started.
-    let seeds = token.addresses().iter();
+    let seeds = admission.addresses.iter();
     let mut seeds = seeds.flat_map(|it| {
         (it.host(), it.port())
             .to_socket_addrs()
@@ -34,7 +38,7 @@ pub fn for_joining(flags: &[FlagValue], is_service: bool, token: &JoinToken) -> 
     let for_peers = flags.iter().filter(is_for_peers).cloned().collect();
     let mut config = NewNode::plan(PathBuf::new(), for_peers).ok()?.loaded.config;
     config.node.data_dir = data_dir(flags, is_service).to_owned();
-    refuse_taken(&id, &config, token).ok()?;
+    refuse_taken(&id, &config, admission).ok()?;
     Some(flag("--id", id))
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use basic_agent_config::{Config, FlagValue, HostPort, Loaded, PeerSecret, SET, SecretError};
 use basic_agent_control::generation::Generation;
-use basic_agent_control::keys::JoinToken;
-use basic_agent_peer::{ConnectError, Connector, Credentials, PeerKeys, Protocol};
+use basic_agent_control::keys::{Admission, Credential, JoinToken};
+use basic_agent_peer::{ConnectError, Connector, Credentials, PeerKeys, Protocol, RedeemError};
 use basic_agent_wiring::choices::{self, Choices};
 use basic_agent_wiring::namesake;
 use basic_membership::{Identity, NodeId};
@@ -48,18 +48,54 @@ pub enum Outcome {
     Away { reason: String },
 }
 
+/// Exchanges the token for the cluster's secret, at the first of its nodes that accepts it.
+pub fn redeem(token: &JoinToken) -> Result<Admission, Error> {
+    let secret = match token.credential() {
+        Credential::Secret(secret) => secret.clone(),
+        Credential::Invitation(invitation) => block_on(async {
+            let mut causes = Vec::new();
+            let mut next = "start that node's agent, and open its peer port for TCP and UDP";
+            for address in token.addresses() {
+                let redeeming = async {
+                    let found = resolve(address).await;
+                    let found = found.ok_or_else(|| io::Error::other("the name is unknown"))?;
+                    let redeemed = timeout(ATTEMPT_MAX, invitation.redeem(found)).await;
+                    redeemed.map_err(io::Error::from)?
+                };
+                match redeeming.await {
+                    Ok(secret) => return Ok(PeerSecret::parse(&secret, "the cluster")?),
+                    Err(error) => {
+                        if !matches!(error, RedeemError::Unreachable(_)) {
+                            next =
+                                "get a new token with `basic-agent token` on a node of the cluster";
+                        }
+                        causes.push(format!("{address}: {error}"));
+                    }
+                }
+            }
+            let what = format!("no node has accepted the token ({})", causes.join("; "));
+            Err(refuse(what, next))
+        })??,
+    };
+    Ok(Admission {
+        cluster: token.cluster().clone(),
+        addresses: token.addresses().to_vec(),
+        secret,
+    })
+}
+
 /// Tries the token's addresses in order, until a node responds.
-pub fn contact(id: &NodeId, config: &Config, token: &JoinToken) -> Result<Vec<Attempt>, Error> {
+pub fn contact(id: &NodeId, config: &Config, admission: &Admission) -> Result<Vec<Attempt>, Error> {
     let data_dir = &config.node.data_dir;
     let generation = Generation::read(data_dir).map_err(about(data_dir))?;
-    let connector = connector(id, config, token, generation)?;
+    let connector = connector(id, config, admission, generation)?;
     let mut attempts = Vec::new();
     block_on(async {
         let own = Own {
             id: id.as_str(),
             advertised: config.peer.advertised(config.peer.listen),
         };
-        for address in token.addresses() {
+        for address in &admission.addresses {
             let attempt = Attempt::of(&connector, address, &own).await;
             let is_enough = !matches!(attempt.outcome, Outcome::Away { .. });
             attempts.push(attempt);
@@ -134,16 +170,16 @@ impl Outcome {
 /// Rejects an id that another live node has, before anything is written. A returning node is
 /// exempt, because its id is in its data directory. If no node responds, the conflict is detected
 /// when the nodes meet.
-pub fn refuse_taken(id: &NodeId, config: &Config, token: &JoinToken) -> Result<(), Error> {
+pub fn refuse_taken(id: &NodeId, config: &Config, admission: &Admission) -> Result<(), Error> {
     let kept = Identity::persisted(&config.node.data_dir).map_err(SetupError::Identity)?;
     if kept.is_some() {
         return Ok(());
     }
-    let connector = connector(id, config, token, Generation::default())?;
+    let connector = connector(id, config, admission, Generation::default())?;
     block_on(async {
         // Ask all addresses concurrently; one response is enough. A token always has at least one
         // address.
-        let addresses = token.addresses().iter();
+        let addresses = admission.addresses.iter();
         let asked = addresses.map(|address| Box::pin(living_at(&connector, address)));
         match select_ok(asked).await {
             Ok((Some(at), _)) => Err(SetupError::IdTaken { id: id.clone(), at }.into()),
@@ -157,17 +193,17 @@ pub fn refuse_taken(id: &NodeId, config: &Config, token: &JoinToken) -> Result<(
 pub fn adopt_generation(
     id: Option<&NodeId>,
     config: &Config,
-    token: &JoinToken,
+    admission: &Admission,
 ) -> Result<(), Error> {
     let nameless = JOINING.parse().map_err(SetupError::Name)?;
     let connector = connector(
         id.unwrap_or(&nameless),
         config,
-        token,
+        admission,
         Generation::default(),
     )?;
-    let asking = token
-        .addresses()
+    let asking = admission
+        .addresses
         .iter()
         .map(|address| Box::pin(generation_at(&connector, address)));
     let Ok((theirs, _)) = block_on(async { select_ok(asking).await })? else {
@@ -197,12 +233,12 @@ pub fn adopt_generation(
 }
 
 /// Advertises the address from which this host reaches the cluster, unless the flags give one.
-pub fn with_own_address(mut flags: Vec<FlagValue>, token: &JoinToken) -> Vec<FlagValue> {
+pub fn with_own_address(mut flags: Vec<FlagValue>, admission: &Admission) -> Vec<FlagValue> {
     let is_given = flags.iter().any(|it| {
         matches!(&*it.flag, "--advertise" | "--peer-listen") || it.value.starts_with("peer.")
     });
     // Connecting a UDP socket sends nothing, but chooses the route.
-    let own = token.addresses().iter().find_map(|seed| {
+    let own = admission.addresses.iter().find_map(|seed| {
         let seed = (seed.host(), seed.port()).to_socket_addrs().ok()?.next()?;
         let socket = UdpSocket::bind(SocketAddr::new(node::listen_for(seed).ip(), 0)).ok()?;
         let own = socket
@@ -219,18 +255,48 @@ pub fn with_own_address(mut flags: Vec<FlagValue>, token: &JoinToken) -> Vec<Fla
     flags
 }
 
-/// Makes the API as closed as the cluster's, unless the flags say otherwise. An unreachable cluster adds nothing.
-pub fn with_access(flags: Vec<FlagValue>, token: &JoinToken) -> Vec<FlagValue> {
-    let access = choices_of(&flags, token)
-        .map(|(it, _)| it)
-        .unwrap_or_default()
-        .access();
-    let as_flag = |(key, value)| node::flag(SET, format!("api.{key}={value}"));
-    access.into_iter().map(as_flag).chain(flags).collect()
+/// Adds the cluster's topology and access to the API, unless the flags say otherwise, and refuses a node that would
+/// serve data of its own beside the cluster's.
+pub fn with_cluster_choices(
+    flags: Vec<FlagValue>,
+    admission: &Admission,
+) -> Result<Vec<FlagValue>, Error> {
+    let is_witness = node::is_witness(&flags);
+    // A witness does not give its settings, so the node is then checked like a first one.
+    let Ok((choices, _)) = choices_of(&flags, admission) else {
+        return node::require_database_choice(flags);
+    };
+    let settings = choices
+        .document()
+        .map_err(|error| Error::Failed(error.to_string()))?;
+    let of_database = |key| settings.get("database")?.get(key)?.as_str();
+    let access = choices.access().into_iter();
+    let mut taken =
+        Vec::from_iter(access.map(|(key, value)| node::flag(SET, format!("api.{key}={value}"))));
+    let topology = of_database("topology").filter(|_| !is_witness);
+    taken.extend(topology.map(|name| node::flag("--topology", name)));
+    taken.extend(flags);
+    let directories = settings.get("app").and_then(|app| app.get("directories"));
+    let has_directories =
+        directories.is_some_and(|it| it.as_array().is_none_or(|it| !it.is_empty()));
+    let is_replicated = of_database("url").is_some() && of_database("topology") != Some("shared");
+    if !is_witness && is_replicated && !node::has_database(&taken) {
+        return Err(refuse(
+            "the cluster replicates a database, and this node would serve its own data beside it",
+            "give --detect to find this host's database, or --database URL to name it",
+        ));
+    }
+    if !is_witness && has_directories && !node::has_directory(&taken) {
+        return Err(refuse(
+            "the cluster replicates directories, and this node would serve its own files beside them",
+            "give --detect to find them on this host, or --directory PATH for each",
+        ));
+    }
+    Ok(node::without_no_database(taken))
 }
 
 /// The settings of the first node of the token that gives them, and the way to that node.
-pub fn choices_of(flags: &[FlagValue], token: &JoinToken) -> Result<(Choices, Contact), Error> {
+pub fn choices_of(flags: &[FlagValue], admission: &Admission) -> Result<(Choices, Contact), Error> {
     // The other flags may be valid only together with the cluster's settings.
     let is_for_peers = |it: &&FlagValue| {
         matches!(
@@ -247,14 +313,14 @@ pub fn choices_of(flags: &[FlagValue], token: &JoinToken) -> Result<(Choices, Co
         .map_or(JOINING, |id| id.as_str())
         .parse();
     let id = id.map_err(SetupError::Name)?;
-    let unscoped = connector(&id, &config, token, Generation::default())?;
+    let unscoped = connector(&id, &config, admission, Generation::default())?;
     block_on(async {
         let mut errors = Vec::new();
-        for address in token.addresses() {
+        for address in &admission.addresses {
             let asked = async {
                 let generation = generation_at(&unscoped, address).await?;
                 let connector =
-                    connector(&id, &config, token, generation).map_err(io::Error::other)?;
+                    connector(&id, &config, admission, generation).map_err(io::Error::other)?;
                 let address = resolve(address).await.ok_or(io::ErrorKind::NotFound)?;
                 let choices = choices::ask(&connector, address).await?;
                 io::Result::Ok((choices, Contact { connector, address }))
@@ -265,7 +331,7 @@ pub fn choices_of(flags: &[FlagValue], token: &JoinToken) -> Result<(Choices, Co
             }
         }
         let message = format!(
-            "the cluster's settings are unknown: {}. Nothing was changed\n  next: start the first node's agent and open its peer port, or join without --detect",
+            "the cluster's settings are unknown: {}. Nothing was changed\n  next: use the token of a running node that is no witness, or join without --detect",
             errors.join("; ")
         );
         Err(Error::Failed(message))
@@ -298,10 +364,10 @@ async fn resolve(address: &HostPort) -> Option<SocketAddr> {
 fn connector(
     id: &NodeId,
     config: &Config,
-    token: &JoinToken,
+    admission: &Admission,
     generation: Generation,
 ) -> Result<Connector, SetupError> {
-    let keys = [PeerKeys::derive(token.secret().expose().as_bytes())];
+    let keys = [PeerKeys::derive(admission.secret.expose().as_bytes())];
     let cluster = config.node.cluster.as_str();
     let credentials = match config.peer.certificate_files() {
         Some(files) => Credentials::from_files(&files, cluster, id.as_str()),
@@ -314,17 +380,17 @@ fn connector(
 }
 
 /// A node that is set up already and stays as it is.
-pub fn kept(file: PathBuf, flags: &[FlagValue], token: &JoinToken) -> Result<NewNode, Error> {
+pub fn kept(file: PathBuf, flags: &[FlagValue], admission: &Admission) -> Result<NewNode, Error> {
     if !flags.is_empty() {
         return Err(SetupError::FileExists { path: file }.into());
     }
     let loaded = node::existing(&file)?;
     let found = loaded.config.node.cluster.as_str();
-    if found != token.cluster().as_str() {
+    if found != admission.cluster.as_str() {
         let error = SetupError::OtherCluster {
             path: file,
             found: found.to_owned(),
-            expected: token.cluster().to_string(),
+            expected: admission.cluster.to_string(),
         };
         return Err(error.into());
     }
@@ -333,15 +399,19 @@ pub fn kept(file: PathBuf, flags: &[FlagValue], token: &JoinToken) -> Result<New
 
 /// Adds the token's cluster and seeds, which override the given flags: the cluster must match, and
 /// its seeds are as good as any.
-pub fn with_seeds(mut flags: Vec<FlagValue>, token: &JoinToken) -> Vec<FlagValue> {
+pub fn with_seeds(mut flags: Vec<FlagValue>, admission: &Admission) -> Vec<FlagValue> {
     let mut push = |flag: &str, value: String| {
         flags.push(FlagValue {
             flag: flag.to_owned(),
             value,
         });
     };
-    push("--cluster", token.cluster().to_string());
-    let seeds: Vec<String> = token.addresses().iter().map(ToString::to_string).collect();
+    push("--cluster", admission.cluster.to_string());
+    let seeds: Vec<String> = admission
+        .addresses
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     push("--seed", seeds.join(","));
     flags
 }

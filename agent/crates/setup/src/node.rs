@@ -1,7 +1,7 @@
 //! Shared by `init` and `join`: writes a new node's configuration file and prepares its first start.
 //!
 //! The flags are those of `run`. The file gets the given values and derived ones: the listen address from the
-//! advertised one, the secret file in the data directory, `require_majority`, and absolute paths. Environment variables are ignored, because they
+//! advertised one, the secret file in the data directory, and absolute paths. Environment variables are ignored, because they
 //! belong to this shell rather than the node. The result is validated as by `run` before anything is written.
 
 use std::fs::{self, DirBuilder};
@@ -26,6 +26,9 @@ pub(crate) use crate::inspect::unmanaged::quoted;
 pub const FILE_DEFAULT: &str = "basic-agent.toml";
 /// Name of the data directory where none is given.
 pub(crate) const DATA_DIR_DEFAULT: &str = "basic-agent-data";
+
+/// The value of `--database` for an app without one.
+pub const NO_DATABASE: &str = "none";
 
 /// The configuration of a node that is being set up.
 #[derive(Clone)]
@@ -82,7 +85,7 @@ impl NewNode {
         let draft = Draft { given };
         let data_dir = draft.value("--data-dir").unwrap_or(DATA_DIR_DEFAULT);
         let data_dir = full(data_dir.into())?;
-        let mut derived = vec![flag(SET, "database.require_majority=true")];
+        let mut derived = Vec::new();
         let advertise: Option<SocketAddr> = draft
             .value("--advertise")
             .and_then(|text| text.parse().ok());
@@ -142,6 +145,47 @@ impl NewNode {
         }
         replace(&self.file, self.loaded.to_file().as_bytes())
     }
+}
+
+/// Whether the flags make the node a witness.
+pub fn is_witness(flags: &[FlagValue]) -> bool {
+    given(flags, "--witness", "node.witness") == Some("true")
+}
+
+/// Refuses flags that neither name the app's database nor say that it has none. Returns them as settings.
+pub fn require_database_choice(flags: Vec<FlagValue>) -> Result<Vec<FlagValue>> {
+    if given(&flags, "--database", "database.url").is_none() && !is_witness(&flags) {
+        return Err(SetupError::NoDatabaseChoice.into());
+    }
+    Ok(without_no_database(flags))
+}
+
+/// Whether the flags name a database to replicate.
+pub(crate) fn has_database(flags: &[FlagValue]) -> bool {
+    given(flags, "--database", "database.url").is_some_and(|url| url != NO_DATABASE)
+}
+
+/// Whether the flags name a directory to replicate.
+pub(crate) fn has_directory(flags: &[FlagValue]) -> bool {
+    let is_setting = |it: &FlagValue| it.flag == SET && it.value.starts_with("app.directories");
+    (flags.iter()).any(|it| it.flag == "--directory" || is_setting(it))
+}
+
+/// Removes `--database none`, which is no setting.
+pub fn without_no_database(mut flags: Vec<FlagValue>) -> Vec<FlagValue> {
+    flags.retain(|given| given.flag != "--database" || given.value != NO_DATABASE);
+    flags
+}
+
+/// The last value of a setting, by its own flag or by `--set`.
+fn given<'a>(flags: &'a [FlagValue], name: &str, key: &str) -> Option<&'a str> {
+    flags.iter().rev().find_map(|given| {
+        if given.flag == SET {
+            given.value.strip_prefix(key)?.strip_prefix('=')
+        } else {
+            (given.flag == name).then_some(given.value.as_str())
+        }
+    })
 }
 
 /// The command that starts the node of a configuration file.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use basic_agent_config::{Auth, Installation, KEYS_FILE_NAME, Loaded, VERSION_FILE_NAME};
+use basic_agent_config::{Auth, Installation, KEYS_FILE_NAME, Loaded, VERSION_FILE_NAME, upgrade};
 use basic_agent_control::generation::Generation;
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_peer::Connector;
@@ -64,6 +64,8 @@ pub struct Choices {
     /// A new node must run `[deploy] update` before its app starts.
     #[doc(hidden)]
     pub has_deployed: bool,
+    /// Unset by releases up to 0.2.0, in whose `settings` a missing key stands for another default.
+    pub has_safe_defaults: bool,
 }
 
 /// The file in the data directory in which the agent keeps a copy of its web server's configuration.
@@ -71,6 +73,25 @@ pub struct Choices {
 pub const SITE_FILE: &str = "site.json";
 
 impl Choices {
+    /// The settings, as this release would have written them.
+    ///
+    /// # Errors
+    /// They are not TOML.
+    pub fn document(&self) -> io::Result<DocumentMut> {
+        // The parser's message would quote the text, which may hold a password.
+        let invalid = |_| io::Error::other("the cluster's settings cannot be read");
+        let mut settings: DocumentMut = self.settings.parse().map_err(invalid)?;
+        if !self.has_safe_defaults {
+            upgrade::convert_copy(&mut settings);
+        }
+        // A member of such a release takes a missing topology for `per-node`.
+        let database = settings.get_mut("database").and_then(Item::as_table_mut);
+        if let Some(database) = database.filter(|it| it.contains_key("url")) {
+            (database.entry("topology")).or_insert(toml_edit::value("primary"));
+        }
+        Ok(settings)
+    }
+
     /// A hash of the web server's files that define the sites. The nodes of a cluster have the same.
     #[doc(hidden)]
     pub fn sites_digest(&self) -> serde_json::Result<blake3::Hash> {
@@ -96,7 +117,7 @@ impl Choices {
     /// The keys of `[api]` that keep it as closed as the member's, with their values.
     #[doc(hidden)]
     pub fn access(&self) -> Vec<(&'static str, String)> {
-        let settings = self.settings.parse::<DocumentMut>().unwrap_or_default();
+        let settings = self.document().unwrap_or_default();
         let value = |key| Some((key, settings.get("api")?.get(key)?.as_str()?.to_owned()));
         ["auth", "admin_group"]
             .into_iter()
@@ -212,6 +233,7 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
     };
     Ok(Choices {
         settings: text,
+        has_safe_defaults: true,
         scripts: named_file::scripts(loaded),
         has_deployed: settings
             .node

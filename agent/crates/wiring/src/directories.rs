@@ -1,6 +1,7 @@
 //! Connects the replicated directories to membership, the peer port and the proxy.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use crate::{database, stores};
 
 mod certificates;
 pub mod operate;
+pub mod origins;
 pub mod sqlite;
 
 const METHOD: &str = "directories.1";
@@ -41,8 +43,9 @@ pub fn settings_for(settings: &Settings) -> Option<basic_directories::Config> {
     if directories.paths.is_empty() || settings.node.is_witness() {
         return None;
     }
-    let state_dir = settings.node.data_dir.join("directories");
-    let mut own = basic_directories::Config::new(directories.paths.clone(), state_dir);
+    let mut own = basic_directories::Config::new(directories.paths.clone(), state_dir(settings));
+    // After an error, reading the file fails too, and ends the agent's start.
+    own.has_run_before = !matches!(origins::path(settings).try_exists(), Ok(false));
     own.ignore.clone_from(&directories.ignore);
     own.replicates_wipes = directories.replicates_wipes;
     if !crate::primary::runs_on_all_nodes(settings) {
@@ -163,6 +166,10 @@ pub(crate) fn conditions(directories: &Directories, lags: bool) -> Vec<NodeCondi
         );
     }
     conditions
+}
+
+fn state_dir(settings: &Settings) -> PathBuf {
+    settings.node.data_dir.join("directories")
 }
 
 fn set_members(

@@ -308,7 +308,7 @@ impl Replaced {
                 )
             });
         let next = format!(
-            "send the visitors to the other site. {standby}To make this host a node of that site, stop this agent and run `basic-agent join TOKEN --detect --force --service`. This host's present data is then set aside"
+            "send the visitors to the other site. {standby}To make this host a node of that site, stop this agent and run `basic-agent join - --detect --force --service`. This host's present data is then set aside"
         );
         let evidence = format!(
             "noticed at {}, as {} records",

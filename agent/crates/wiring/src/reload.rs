@@ -84,7 +84,7 @@ enum Source {
 impl Reloader {
     /// For an agent that was started with `loaded`.
     pub fn new(loaded: Loaded, parts: Parts) -> Arc<Self> {
-        let startup = LiveConfig::new(loaded);
+        let startup = LiveConfig::new(loaded).with_root(rustix::process::geteuid().is_root());
         Arc::new(Self {
             parts,
             loaded: watch::Sender::new(startup.loaded().clone()),

@@ -14,7 +14,7 @@ use basic_agent_control::conditions::Conditions;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_primary::{Permit, Primary};
-use basic_sql::{Code, Consent, Database, Error, Override, Primary as _, Topology};
+use basic_sql::{Code, Consent, Database, Error, Primary as _, Topology};
 use tokio::sync::watch;
 
 use self::candidates::choose_successor;
@@ -22,6 +22,7 @@ use crate::databases::Databases;
 use crate::redis::RedisNode;
 
 mod candidates;
+mod removal;
 
 pub(crate) use self::candidates::duty;
 
@@ -138,17 +139,15 @@ impl Writer {
         status
     }
 
-    /// Hands the role to `node`, and overrides the voters if they cannot agree.
+    /// Hands the role to `node` at an operator's request. An override also applies to Redis, if `node` is this one.
     ///
     /// # Errors
     /// If that node cannot take it, or the cluster has no writer.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the released function is an operator's request"
-    )]
-    pub async fn appoint(&self, node: &str) -> Result<(), Error> {
-        self.change(node, Consent::Override(Override::by_operator()))
-            .await
+    pub async fn appoint(&self, node: &str, consent: Consent) -> Result<(), Error> {
+        if let Some(redis) = self.redis.store().filter(|_| node == self.node) {
+            redis.follow_override(consent);
+        }
+        self.change(node, consent).await
     }
 
     /// Hands the role to `node` by a vote, which loses no acknowledged write, and then those of the further servers.

@@ -27,7 +27,7 @@ export function DatabaseView({ cluster }: ClusterProps) {
       <Card>
         <Empty icon={Database} title="No database is configured">
           {t("To replicate your application's database, add it to each agent's settings:")}
-          <Snippet text={'[database]\nurl = "mysql://agent@127.0.0.1/app"'} />
+          <Snippet text={'[database]\nurl = "mysql://agent@127.0.0.1/app"\ndata_dir = "/var/lib/mysql"'} />
         </Empty>
       </Card>
     );

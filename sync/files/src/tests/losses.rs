@@ -6,12 +6,24 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 
-use super::{Cluster, filled, has_problem, until, write};
+use super::{Cluster, filled, has_problem, refilling, until, write};
 use crate::kept::SPACE_RESERVE;
 use crate::{Kept, Outcome, ProblemKind};
 
 fn clear(root: &Path) -> io::Result<()> {
     (0..3).try_for_each(|name| fs::remove_dir_all(root.join(name.to_string())))
+}
+
+/// The id of the mass deletion that node 0 reports.
+fn reported_deletion(cluster: &Cluster) -> u64 {
+    let problems = cluster.node(0).status().remove(0).problems;
+    let emptied = problems
+        .iter()
+        .find(|problem| problem.kind == ProblemKind::Emptied);
+    let (_, rest) = emptied.unwrap().examples[0]
+        .split_once("--restore ")
+        .unwrap();
+    rest.split_once('`').unwrap().0.parse().unwrap()
 }
 
 /// Gives a path the time that it would have in yesterday's snapshot.
@@ -92,7 +104,7 @@ async fn a_crash_causes_no_conflict() {
 
 #[tokio::test]
 async fn a_jobs_mass_deletion_is_replicated_reported_and_undone_by_one_restore() {
-    let cluster = filled(12).await;
+    let cluster = refilling(12).await;
     cluster
         .request(0, |root| fs::remove_file(root.join("0/0")))
         .await;
@@ -104,18 +116,11 @@ async fn a_jobs_mass_deletion_is_replicated_reported_and_undone_by_one_restore()
     until("it is replicated", || is_reported() && cluster.is_equal()).await;
     assert!(cluster.listing(1).unwrap().is_empty());
 
-    let report = cluster
-        .node(0)
-        .status()
-        .remove(0)
-        .problems
-        .remove(0)
-        .examples
-        .remove(0);
-    let (_, rest) = report.split_once("--restore ").unwrap();
-    let id = rest.split_once('`').unwrap().0.parse().unwrap();
+    let id = reported_deletion(&cluster);
     let restored = [0, 1].map(|node| cluster.node(node).restore_kept(Kept::Trash, id).unwrap());
-    assert_eq!(restored, [1, 11]);
+    assert_eq!(restored, [0, 11]);
+    assert!(is_reported());
+    assert_eq!(cluster.node(0).discard_kept(Kept::Trash, Some(id)), 1);
     until("it is undone", || {
         cluster.listing(0).is_ok_and(|now| now == before)
     })
@@ -124,13 +129,35 @@ async fn a_jobs_mass_deletion_is_replicated_reported_and_undone_by_one_restore()
 }
 
 #[tokio::test]
+async fn undoing_a_mass_deletion_restores_no_older_version() {
+    let cluster = filled(12).await;
+    cluster.upload(1, "0/0", "newer").await;
+    let remove = |root: &Path| fs::remove_file(root.join("0/again"));
+    cluster.upload(1, "0/again", "older").await;
+    cluster.request(1, remove).await;
+    cluster.upload(1, "0/again", "newer").await;
+    let before = cluster.listing(0).unwrap();
+    clear(&cluster.root(0)).unwrap();
+    let is_reported = || has_problem(&cluster, 0, ProblemKind::Emptied, "13 files");
+    until("it is replicated", || is_reported() && cluster.is_equal()).await;
+
+    let id = reported_deletion(&cluster);
+    let restored = [0, 1].map(|node| cluster.node(node).restore_kept(Kept::Trash, id).unwrap());
+    assert_eq!(restored, [0, 13]);
+    until("it is undone", || {
+        cluster.listing(0).is_ok_and(|now| now == before)
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_request_may_replace_everything_unless_the_trash_cannot_undo_it() {
     let replace = |root: &Path| clear(root).and_then(|()| write(&root.join("new"), ""));
-    let cluster = filled(12).await;
+    let cluster = refilling(12).await;
     assert_eq!(cluster.request(0, replace).await, Outcome::Replicated);
     assert_eq!(cluster.listing(1).unwrap().len(), 1);
 
-    let cluster = filled(12).await;
+    let cluster = refilling(12).await;
     cluster.upload(0, "0/large", vec![1; 5 << 20]).await;
     assert_eq!(cluster.request(0, replace).await, Outcome::Unknown);
     until("it is refilled", || cluster.is_equal()).await;
@@ -138,18 +165,46 @@ async fn a_request_may_replace_everything_unless_the_trash_cannot_undo_it() {
 }
 
 #[tokio::test]
-async fn a_wipe_is_replicated_if_the_settings_say_so() {
-    let cluster = Cluster::start_with(2, |config| config.replicates_wipes = true).await;
+async fn a_deletion_by_hand_is_replicated_and_can_be_undone_although_it_exceeds_the_trash() {
+    let mut cluster = filled(6).await;
     for number in 0..6 {
+        let large = vec![number; 1 << 20];
+        cluster.upload(0, &format!("0/large{number}"), large).await;
+    }
+    let before = cluster.listing(0).unwrap();
+    clear(&cluster.root(0)).unwrap();
+    let is_reported = || has_problem(&cluster, 0, ProblemKind::Emptied, "12 files");
+    until("it is replicated", || is_reported() && cluster.is_equal()).await;
+    assert!(cluster.listing(1).unwrap().is_empty());
+
+    // Neither a restart nor later deletions evict it, and those stay within the limit.
+    cluster.stop(1).await;
+    cluster.launch(1).await;
+    for number in 0..6 {
+        cluster.upload(0, "later", vec![number; 1 << 20]).await;
         cluster
-            .upload(0, &format!("{}/{number}", number % 3), "")
+            .request(0, |root| fs::remove_file(root.join("later")))
             .await;
     }
-    clear(&cluster.root(0)).unwrap();
-    until("it is replicated", || {
-        cluster.listing(1).is_ok_and(|it| it.is_empty())
+    assert_eq!(cluster.node(1).status()[0].trash_files, 12 + 4);
+    let id = reported_deletion(&cluster);
+    assert_eq!(cluster.node(1).restore_kept(Kept::Trash, id).unwrap(), 12);
+    until("it is undone", || {
+        cluster.listing(0).is_ok_and(|now| now == before)
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_directory_that_is_removed_or_replaced_is_refilled() {
+    let cluster = filled(12).await;
+    let (root, expected) = (cluster.root(1), cluster.listing(0).unwrap());
+    fs::remove_dir_all(&root).unwrap();
+    until("the removal is undone", || cluster.is_equal()).await;
+    fs::rename(&root, root.with_extension("old")).unwrap();
+    fs::create_dir(&root).unwrap();
+    until("the replacement is undone", || cluster.is_equal()).await;
+    assert_eq!(cluster.listing(0).unwrap(), expected);
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Whole nodes on real directories, connected in memory.
 
+mod additions;
 mod chunks;
 mod losses;
 mod random;
@@ -78,6 +79,11 @@ impl Cluster {
 
     /// Starts a node, and waits until it has caught up.
     async fn launch(&mut self, node: usize) {
+        let directories = self.spawn(node).await;
+        timeout(TIMEOUT, directories.catch_up()).await.unwrap();
+    }
+
+    async fn spawn(&mut self, node: usize) -> Directories {
         let paths = BTreeMap::from([("uploads".to_owned(), self.root(node))]);
         let mut config = Config::new(paths, self.home.path().join(format!("{node}/state")));
         config.ignore = vec!["*.tmp".to_owned(), "cache/".to_owned()];
@@ -97,7 +103,7 @@ impl Cluster {
         let running = directories.clone();
         let task = tokio::spawn(async move { running.run().await });
         self.tasks.insert(node, task);
-        timeout(TIMEOUT, directories.catch_up()).await.unwrap();
+        directories
     }
 
     /// Stops a node without a checkpoint.
@@ -211,7 +217,16 @@ fn has_problem(cluster: &Cluster, node: usize, kind: ProblemKind, path: &str) ->
 }
 
 async fn filled(files: usize) -> Cluster {
-    let cluster = Cluster::start(2).await;
+    filled_with(files, |_| {}).await
+}
+
+/// Like [`filled`], with nodes that refill a directory which neither a request nor a job has emptied.
+async fn refilling(files: usize) -> Cluster {
+    filled_with(files, |config| config.replicates_wipes = false).await
+}
+
+async fn filled_with(files: usize, configure: fn(&mut Config)) -> Cluster {
+    let cluster = Cluster::start_with(2, configure).await;
     let fill = |root: &Path| {
         (0..files)
             .try_for_each(|number| write(&root.join(format!("{}/{number}", number % 3)), "content"))

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
-use super::{Cluster, TIMEOUT, filled, has_problem, until, write};
+use super::{Cluster, TIMEOUT, filled, has_problem, refilling, until, write};
 use crate::entry::{Content, Entry, now};
 use crate::{Config, Directories, Kept, Member, Outcome, ProblemKind};
 
@@ -53,6 +53,9 @@ async fn an_open_file_waits_until_it_is_closed() {
     let cluster = Cluster::start(2).await;
     let mut file = File::create(cluster.root(0).join("growing")).unwrap();
     file.write_all(b"half").unwrap();
+    cluster.node(0).0.trees[0].settle().await;
+    // The request begins too late to have written it.
+    tokio::time::sleep(3 * crate::hold::START_ERROR).await;
     cluster.upload(0, "other", "other").await;
     assert_eq!(cluster.read(1, "growing"), None);
     cluster
@@ -143,7 +146,7 @@ async fn the_trash_is_bounded() {
 
 #[tokio::test]
 async fn a_wiped_or_removed_directory_is_refilled() {
-    let mut cluster = filled(12).await;
+    let mut cluster = refilling(12).await;
     let (root, expected) = (cluster.root(1), cluster.listing(0).unwrap());
     let wipe = || (0..3).for_each(|name| fs::remove_dir_all(root.join(name.to_string())).unwrap());
     wipe();
@@ -165,7 +168,7 @@ async fn a_wiped_or_removed_directory_is_refilled() {
 
 #[tokio::test]
 async fn a_wipe_is_refilled_although_hidden_and_rewritten_files_are_left() {
-    let cluster = filled(90).await;
+    let cluster = refilling(90).await;
     let root = cluster.root(1);
     for name in [".a", ".b", ".c"] {
         cluster.upload(0, name, "hidden").await;
@@ -247,7 +250,7 @@ async fn holes_are_neither_sent_nor_filled() {
 
 #[tokio::test]
 async fn a_request_may_delete_everything() {
-    let cluster = filled(12).await;
+    let cluster = refilling(12).await;
     let clear = |root: &std::path::Path| {
         (0..3).try_for_each(|name| fs::remove_dir_all(root.join(name.to_string())))
     };

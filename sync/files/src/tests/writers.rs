@@ -2,13 +2,18 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use basic_os::program::Program;
 use rustix::fs::{FlockOperation, flock};
+use tokio::time::timeout;
 
-use super::{Cluster, until};
+use super::{Cluster, TIMEOUT};
+use crate::unclosed::OPEN_COPY_MAX;
 use crate::{Kept, Outcome, SqliteAccess};
 
 fn open(path: &Path) -> File {
@@ -82,19 +87,66 @@ async fn a_closed_append_is_copied_while_another_process_appends() {
 }
 
 #[tokio::test]
-async fn a_write_to_a_file_that_stays_open_is_pending() {
+async fn a_write_to_a_file_that_stays_open_is_copied_before_its_response() {
     let cluster = Cluster::start(2).await;
     let mut journal = File::create(cluster.root(0).join("journal")).unwrap();
-    for _ in 0..2 {
+    for count in 1..=3 {
         let outcome = cluster.request(0, |_| journal.write_all(b"entry"));
-        assert_eq!(outcome.await, Outcome::Pending);
+        assert_eq!(outcome.await, Outcome::Replicated);
+        assert_eq!(cluster.read(1, "journal").unwrap(), "entry".repeat(count));
     }
+    let in_place = cluster.request(0, |_| journal.write_all_at(b"ENTRY", 0));
+    assert_eq!(in_place.await, Outcome::Replicated);
+    assert_eq!(cluster.read(1, "journal").unwrap(), "ENTRYentryentry");
     let read = cluster.node(0).hold_here(Instant::now(), false).await;
     assert_eq!(read, Outcome::Replicated);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_log_that_never_pauses_holds_no_response_for_later_lines() {
+    let cluster = Cluster::start(2).await;
+    cluster.upload(0, "log", "").await;
+    let (path, is_done) = (
+        cluster.root(0).join("log"),
+        Arc::new(AtomicBool::new(false)),
+    );
+    let (mut own, mut other) = (open(&path), open(&path));
+    let stops = is_done.clone();
+    let logging = std::thread::spawn(move || {
+        while !stops.load(Relaxed) {
+            other.write_all(b"noise\n").unwrap();
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    });
+    for number in 0..20 {
+        let line = format!("request {number}\n");
+        let outcome = cluster.request(0, |_| own.write_all(line.as_bytes()));
+        assert_eq!(timeout(TIMEOUT / 3, outcome).await, Ok(Outcome::Replicated));
+        assert!(cluster.read(1, "log").unwrap().contains(&line));
+    }
+    is_done.store(true, Relaxed);
+    logging.join().unwrap();
+}
+
 #[tokio::test]
-async fn a_change_without_a_close_event_is_copied_or_pending() {
+async fn a_log_that_is_large_or_open_on_both_nodes_neither_delays_nor_fails_a_response() {
+    let cluster = Cluster::start(2).await;
+    let create = |node, name| File::create(cluster.root(node).join(name)).unwrap();
+    let (mut large, mut shared, mut theirs) =
+        (create(0, "large"), create(0, "log"), create(1, "log"));
+    large.set_len(OPEN_COPY_MAX + 1).unwrap();
+    theirs.write_all(b"theirs").unwrap();
+    for log in [&mut large, &mut shared] {
+        for _ in 0..2 {
+            let outcome = cluster.request(0, |_| log.write_all(b"line"));
+            assert_eq!(outcome.await, Outcome::Pending);
+        }
+    }
+    assert_eq!(cluster.read(1, "large"), None);
+}
+
+#[tokio::test]
+async fn a_change_without_a_close_event_is_copied() {
     let cluster = Cluster::start(2).await;
     cluster.upload(0, "file", "content").await;
     cluster.upload(0, "empty", "").await;
@@ -113,13 +165,9 @@ async fn a_change_without_a_close_event_is_copied_or_pending() {
         },
     ];
     for change in changes {
-        match cluster.request(0, change).await {
-            Outcome::Replicated => assert!(cluster.is_equal()),
-            // Not every process is visible here.
-            outcome => assert_eq!(outcome, Outcome::Pending),
-        }
+        assert_eq!(cluster.request(0, change).await, Outcome::Replicated);
+        assert!(cluster.is_equal());
     }
-    until("the trees are equal", || cluster.is_equal()).await;
     assert_eq!(cluster.read(1, "file").unwrap(), "con");
 }
 

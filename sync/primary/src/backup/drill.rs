@@ -2,15 +2,18 @@
 
 use std::fs::File;
 use std::path::Path;
+use std::sync::Arc;
 
-use basic_sql::{Code, Error};
+use basic_sql::{Code, Error, Restored};
 use rusqlite::{Connection, ErrorCode};
 
 use super::empty_server::{self, EmptyServer};
+use super::replay::Replay;
 use crate::data::directory::Directory;
 use crate::engine::accounts::Restoration;
-use crate::engine::script::{self, Replacement, SavedCopy};
-use crate::engine::{Engine, Session};
+use crate::engine::script::{Replacement, SavedCopy, Script};
+use crate::engine::{self, Engine, Session};
+use crate::reconciler::control_loop::random;
 use crate::{Config, Launcher, Result};
 
 /// What was checked in a restored database.
@@ -36,6 +39,13 @@ pub async fn check_dump(
     scratch: &Path,
     launcher: &Launcher,
 ) -> Result<Checked> {
+    let mut script = Script::read(config, script)?;
+    let engine = engine::open(&Arc::new(config.clone())).await?;
+    if let Some(copy) = script.copy.take_if(|copy| copy.engine == engine.version()) {
+        let mut replay = Replay::inside(Some(config.clone()), scratch).await?;
+        replay.load_copy(copy).await?;
+        return replay.check().await;
+    }
     let directory = Directory::open(scratch)?.child("server");
     let mut empty = EmptyServer::start(config, directory, launcher).await?;
     let restoring = restore(&*empty.engine, &empty.config, script);
@@ -72,26 +82,33 @@ pub fn check_sqlite(path: &Path) -> Result<Checked> {
     Ok(checked)
 }
 
-async fn restore(engine: &dyn Engine, config: &Config, mut script: File) -> Result<Checked> {
-    let wanted = script::read_preamble(config, &mut script)?;
+async fn restore(engine: &dyn Engine, config: &Config, script: Script) -> Result<Checked> {
+    let wanted = script.definitions;
     let url = config.endpoint();
     let session = empty_server::connect(engine, config).await?;
     session.create_database().await?;
+    if !script.others.is_empty() {
+        // One of PostgreSQL's built-in databases grants privileges to this role, which every cluster has.
+        session.create_standby_role(&random()?.to_string()).await?;
+    }
     let current = engine.definitions().await?;
     let accounts = wanted.as_ref().map_or(&[][..], |it| &it.accounts);
     let accounts = Restoration::begin(&*session, accounts, &current.accounts, url.user).await;
     let replacement = Replacement {
-        script,
+        script: script.dump,
         wanted: wanted.as_ref(),
+        others: script.others,
         current: &current,
         saved: &SavedCopy {
             path: config.directory.join("empty.sql"),
             preamble: String::new(),
         },
     };
-    let mut omitted = engine.replace(replacement).await?;
+    let mut restored = Restored::default();
+    restored.omitted = engine.replace(replacement).await?;
     let session = engine.connect_to(url.host, url.port).await?;
-    omitted.extend(accounts.finish(&*session).await);
+    accounts.finish(&*session, &mut restored).await;
+    let omitted = restored.omitted;
     let checked = read_tables(engine, &*session).await?;
     Ok(Checked { omitted, ..checked })
 }

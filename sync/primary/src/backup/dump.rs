@@ -1,28 +1,41 @@
-//! Backs up the URL's database as an SQL script, and restores one, through the relay.
+//! Backs up all databases of the server as an SQL script, and restores one, through the relay.
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::Write as _;
 use std::sync::Arc;
 
 use basic_os::saved;
-use basic_sql::{Code, Error, Restored};
+use basic_sql::{Code, Error, Omission, Restored};
 
+use super::exact_copy::{obstacle, require_no_newer};
 use crate::engine::accounts::Restoration;
-use crate::engine::script::{Replacement, SavedCopy, TRAILER, has_tables, preamble, read_preamble};
+use crate::engine::script::{
+    Part, Replacement, SavedCopy, Script, Writer, has_tables, preamble, whole_server,
+};
 use crate::engine::{Engine, Session};
 use crate::{Primary, Result};
 
+/// What only a copy of the server's files has.
+const EXACT_VALUES: &str = "the exact FLOAT values and the history of versioned tables";
+
 impl Primary {
-    /// Writes the script, and returns what it lacks.
-    pub(crate) async fn dump(&self, mut file: &File) -> Result<Vec<basic_sql::Omission>> {
-        let (engine, session) = self.writer_session().await?;
-        let mut others = session.databases().await?;
-        others.remove(self.0.config.endpoint().name);
-        file.write_all(preamble(&self.0.config, &engine.definitions().await?)?.as_bytes())?;
-        let mut omitted = engine.dump(file).await?;
-        file.write_all(TRAILER.as_bytes())?;
-        omitted.extend(others.iter().map(basic_sql::Omission::other_database));
+    /// Writes the script to an empty file, and returns what it lacks.
+    pub(crate) async fn dump(&self, file: &File) -> Result<Vec<Omission>> {
+        let config = &self.0.config;
+        let (engine, _) = self.writer_session().await?;
+        let server = whole_server(config, &*engine).await?;
+        let mut script = Writer::begin(config, &engine.definitions().await?, file)?;
+        let mut omitted = Vec::new();
+        // The script has the dump too, which other versions of the server can load.
+        if !server.inexact_tables().await?.is_empty() {
+            let part = Part::Copy {
+                engine: engine.version().to_owned(),
+            };
+            if let Err(error) = script.add_part(&part, |file| self.fetch_copy(file)).await? {
+                omitted.push(Omission::failed(EXACT_VALUES, error));
+            }
+        }
+        omitted.extend(server.dump_all(&mut script).await?);
         Ok(omitted)
     }
 
@@ -33,11 +46,24 @@ impl Primary {
         (loading.await).map_err(|error| Error::new(Code::Other, error.to_string()))?
     }
 
-    async fn replace_with(&self, mut script: File, delete_newer: bool) -> Result<Restored> {
-        let wanted = read_preamble(&self.0.config, &mut script)?;
+    async fn replace_with(&self, file: File, delete_newer: bool) -> Result<Restored> {
+        let mut script = Script::read(&self.0.config, file)?;
         let (engine, session) = self.writer_session().await?;
-        if !delete_newer && !session.tables().await?.is_empty() {
+        let used = session.used_databases().await?;
+        let has_data = !session.tables().await?.is_empty()
+            || script.others.iter().any(|other| used.contains(&other.name));
+        if has_data && !delete_newer {
             return Err(has_tables());
+        }
+        let mut restored = Restored::default();
+        if let Some(copy) = script.copy.take() {
+            let Some(cause) = obstacle(&copy, &*engine) else {
+                require_no_newer(&script, self.0.config.endpoint().name, &*session).await?;
+                session.close().await;
+                return self.restore_copy(copy, !used.is_empty()).await;
+            };
+            restored.omitted.push(format!("{EXACT_VALUES}: {cause}"));
+            restored.is_incomplete = true;
         }
         session.create_database().await?;
         let current = engine.definitions().await?;
@@ -47,22 +73,25 @@ impl Primary {
             preamble: preamble(&self.0.config, &current)?,
         };
         let own = self.0.config.endpoint().user;
-        let accounts = wanted.as_ref();
+        let accounts = script.definitions.as_ref();
         let accounts = accounts.map_or(&[][..], |it| &it.accounts);
-        let mut accounts = Restoration::begin(&*session, accounts, &current.accounts, own).await;
+        let accounts = Restoration::begin(&*session, accounts, &current.accounts, own).await;
+        let others = script.others.iter().enumerate();
+        let others = others.map(|(index, other)| saved.of_other(index, &other.name).path);
+        restored.also_saved = others.collect();
         let replacement = Replacement {
-            script,
-            wanted: wanted.as_ref(),
+            script: script.dump,
+            wanted: script.definitions.as_ref(),
+            others: script.others,
             current: &current,
             saved: &saved,
         };
-        let mut restored = Restored::default();
-        restored.omitted = engine.replace(replacement).await?;
+        restored.omitted.extend(engine.replace(replacement).await?);
+        restored.also_saved.retain(|path| path.exists());
         restored.saved = Some(saved.path).filter(|path| path.exists());
         // The replacement may have closed the first session.
         let (_, session) = self.writer_session().await?;
-        restored.accounts = std::mem::take(&mut accounts.created);
-        restored.omitted.extend(accounts.finish(&*session).await);
+        accounts.finish(&*session, &mut restored).await;
         restored.tables = BTreeSet::from_iter(session.tables().await?);
         Ok(restored)
     }

@@ -1,6 +1,7 @@
 //! Backups and restores of the database. Their formats are in `engine`.
 //!
-//! - `dump`: a backup as an SQL script.
+//! - `dump`: a backup of all databases as an SQL script.
+//! - `exact_copy`: the copy of the server's files that a script has if its dump is inexact.
 //! - `continuous`: writes the base copies and the log of a continuous backup.
 //! - `replay`, `workspace`: turn those into a database again, for every kind of restore.
 //! - `rollback`: hands such a database to the running cluster.
@@ -11,6 +12,7 @@ mod continuous;
 pub(crate) mod drill;
 mod dump;
 pub(crate) mod empty_server;
+mod exact_copy;
 pub(crate) mod released;
 pub(crate) mod replay;
 mod rollback;

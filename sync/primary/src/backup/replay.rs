@@ -15,7 +15,7 @@ use super::drill::read_tables;
 use super::workspace::Workspace;
 use crate::data::directory::Directory;
 use crate::engine::log_stream::LogCursor;
-use crate::engine::script::{TRAILER, preamble};
+use crate::engine::script::{ExactCopy, TRAILER, preamble, whole_server};
 use crate::engine::unpacker::Unpacker;
 use crate::engine::{self, Contents, Engine, Replayer, Session};
 use crate::process::tool::{self, Running, Tool};
@@ -156,6 +156,34 @@ impl Replay {
             Some(replayer) => replayer.complete(&mut self.stream.files, end).await,
             None => Ok(()),
         }
+    }
+
+    /// Unpacks a copy that needs no log, and starts its server. The methods below then work as after [`Replay::complete`].
+    pub(super) async fn load_copy(&mut self, mut copy: ExactCopy) -> Result<()> {
+        let end = LogCursor {
+            engine: copy.engine,
+            bytes: copy.stream.length,
+            ..LogCursor::default()
+        };
+        self.require_fit(&end)?;
+        match io::copy(&mut copy.stream, self) {
+            Ok(_) => self.begin(&end).await,
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+                Err(self.unpacking_failure().await.unwrap_or(error.into()))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// The tables of the URL's database on the cluster's server that a dump does not restore exactly.
+    pub async fn inexact_tables(&mut self) -> Result<Vec<String>> {
+        let server = self.server()?;
+        let config = server.config.clone();
+        let engine = server.engine.clone();
+        let live = whole_server(&config, &*engine).await?;
+        let mut tables = live.inexact_tables().await?;
+        tables.retain(|[database, _]| database == config.endpoint().name);
+        Ok(tables.into_iter().map(|[_, table]| table).collect())
     }
 
     /// SQLite's files: the URL's under the empty name, and the others by a directory's name, a slash and a path.

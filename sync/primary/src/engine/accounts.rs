@@ -3,6 +3,7 @@
 //! A restore creates the accounts that are missing. An existing account keeps its password and privileges, so that a
 //! rollback neither locks the agent out nor revives a password that was changed.
 
+use basic_sql::Restored;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::Session;
@@ -58,8 +59,10 @@ pub(crate) fn differences(wanted: &[Account], current: &[Account], own: &str) ->
 /// A restore of accounts in progress.
 #[derive(Default)]
 pub(crate) struct Restoration<'a> {
-    pub(crate) created: Vec<String>,
+    created: Vec<String>,
     omitted: Vec<String>,
+    /// An account could not be created.
+    has_failed: bool,
     /// The steps that have failed so far. A grant may need a table of the backup.
     pending: Vec<Step<'a>>,
 }
@@ -106,6 +109,7 @@ impl<'a> Restoration<'a> {
             creatable.map(|it| Step::new(it, &it.create)).collect(),
         )
         .await;
+        this.has_failed = !failed.is_empty();
         missing.retain(|it| failed.iter().all(|step| step.account.name != it.name));
         this.omitted
             .extend(failed.iter().map(|step| step.describe("the account")));
@@ -119,12 +123,14 @@ impl<'a> Restoration<'a> {
         this
     }
 
-    /// Does the rest, and returns what was not restored.
-    pub(crate) async fn finish(mut self, session: &dyn Session) -> Vec<String> {
+    /// Does the rest, and adds the outcome to `restored`.
+    pub(crate) async fn finish(self, session: &dyn Session, restored: &mut Restored) {
         let failed = run(session, self.pending).await;
         let describe = |step: &Step<'_>| step.describe("a privilege or setting of");
-        self.omitted.extend(failed.iter().map(describe));
-        self.omitted
+        restored.accounts = self.created;
+        restored.omitted.extend(self.omitted);
+        restored.omitted.extend(failed.iter().map(describe));
+        restored.is_incomplete |= self.has_failed || !failed.is_empty();
     }
 }
 

@@ -23,6 +23,8 @@ pub(crate) struct Guard {
     /// The confirmed part of the binary log of MySQL or MariaDB.
     pub(crate) log: Option<ConfirmedLog>,
     replicas: Option<Replicas>,
+    /// Only PostgreSQL lets a session commit without waiting.
+    pub(crate) weak_commits: Option<WeakCommits>,
     /// The session for statements that can wait behind commits.
     pub(crate) waiting: GuardSession,
     /// The session for statements that never wait behind commits.
@@ -38,6 +40,22 @@ pub(crate) enum Evidence {
     },
     /// The server is asked for its position. The value is when the last completed check began.
     Position(tokio::sync::Mutex<Option<Instant>>),
+}
+
+/// What is known about the commits for which `synchronous_commit` may be lowered.
+pub(crate) struct WeakCommits {
+    /// A role or a database lowered it at the last check.
+    pub(crate) has_weak_defaults: AtomicBool,
+    /// The last scan of the catalogs has found the setting, or there was none yet.
+    pub(crate) is_suspected: AtomicBool,
+    pub(crate) last_check: tokio::sync::Mutex<Check>,
+}
+
+/// A completed check, after which the standbys had the commits of [`super::Commits::ended`].
+#[derive(Default)]
+pub(crate) struct Check {
+    pub(crate) began: Option<Instant>,
+    pub(crate) ended: String,
 }
 
 /// The connections that read the binary log. Their threads open its files before they send any of it.
@@ -78,6 +96,11 @@ impl Guard {
             replicas: has_binary_log.then(|| Replicas {
                 opens: FileEvents::watch(directory, Event::Open(LOG_PREFIX)),
                 keys: Mutex::default(),
+            }),
+            weak_commits: (!has_binary_log).then(|| WeakCommits {
+                has_weak_defaults: AtomicBool::new(false),
+                is_suspected: AtomicBool::new(true),
+                last_check: tokio::sync::Mutex::default(),
             }),
             waiting: session(),
             asking: session(),

@@ -74,6 +74,17 @@ pub(crate) enum Contents {
     Tables,
 }
 
+/// When a writer writes its unlogged or MEMORY tables to the log.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Occasion {
+    /// A handover has begun, and the clients still work.
+    Draining,
+    /// The handover has closed the clients' connections.
+    Closed,
+    /// The agent stops without a handover. Its server will start as a standby.
+    Stopping,
+}
+
 /// How to start a server.
 pub(crate) struct Start<'a> {
     pub(crate) node: &'a Node,
@@ -123,6 +134,19 @@ pub(crate) struct Observation {
     pub(crate) has_stopped_applying: bool,
     /// The standby applies no more of the log until it is restarted.
     pub(crate) is_paused: bool,
+}
+
+/// How far a PostgreSQL writer's commits have got, including those that did not wait.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Commits {
+    /// Changes whenever a transaction that has written ends.
+    pub(crate) ended: String,
+    /// The whole log, which includes those transactions, is on the server's disk, ...
+    pub(crate) are_flushed: bool,
+    /// ... and on that of an in-sync standby.
+    pub(crate) are_confirmed: bool,
+    /// A role or a database lowers `synchronous_commit`.
+    pub(crate) has_weak_defaults: bool,
 }
 
 /// The results of the checks that run about once a second.
@@ -299,6 +323,18 @@ pub(crate) trait Session: Send + Sync {
     async fn visible_end(&self) -> Result<Option<FilePosition>> {
         Ok(None)
     }
+    /// Only PostgreSQL has this method and the next two.
+    async fn commits(&self) -> Result<Commits> {
+        Err(Error::new(Code::Connection, "the server is starting"))
+    }
+    /// Writes the whole log to the disk, from where the standbys get it.
+    async fn flush(&self) -> Result<()> {
+        Err(Error::new(Code::Connection, "the server is starting"))
+    }
+    /// Whether a role or a database lowers `synchronous_commit`, or a routine in any database may.
+    async fn may_weaken_commits(&self) -> Result<bool> {
+        Err(Error::new(Code::Connection, "the server is starting"))
+    }
     /// The connections that read the binary log.
     async fn replicas(&self) -> Result<BTreeSet<guard::ConnectionKey>> {
         Ok(BTreeSet::new())
@@ -324,6 +360,14 @@ pub(crate) trait Session: Send + Sync {
     async fn close(self: Arc<Self>) {}
     /// Identifies the clients' open transactions.
     async fn transactions(&self) -> Result<BTreeSet<String>>;
+    /// Writes the rows of the tables that a standby may lack to the log.
+    async fn log_volatile_tables(&self, _occasion: Occasion) -> Result<()> {
+        Err(Error::new(Code::Connection, "the server is starting"))
+    }
+    /// Undoes, on the next writer, what [`Session::log_volatile_tables`] has changed about the tables.
+    async fn restore_volatile_tables(&self) -> Result<()> {
+        Err(Error::new(Code::Connection, "the server is starting"))
+    }
     /// Ends all writing. Returns false if only stopping the server does that.
     async fn quiesce(&self) -> Result<bool>;
     /// Runs the periodic checks, trims the log, and restores the settings. Fails with [`Code::Invalid`] if they cannot be restored.

@@ -6,10 +6,12 @@
 //! Another node's proxy usually learns that from the writer together with the response. Failing that, it raises a
 //! ticket in its status, which the writer returns in its own status once a later capture is durable.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use basic_sql::{Code, Error};
+use basic_sql::{Barrier, Code, Error};
+use futures_util::future::{FutureExt as _, OptionFuture};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -131,6 +133,34 @@ impl Primary {
         let view = self.view();
         let is_durable = |_: &Status| view.requests.durable_pass >= Some(pass);
         view.verdict(&view.config.node, sent, is_durable) == Some(Ok(()))
+    }
+
+    /// Like [`Primary::hold`], for this node's processes.
+    ///
+    /// # Errors
+    /// If their last commits may be lost.
+    pub async fn hold_here(&self, since: Instant) -> Result<()> {
+        self.hold(&self.0.config.node, since).await
+    }
+
+    /// Extends what this node's commands to another store wait for by its SQLite commits. A worker commits its result,
+    /// and then removes the task from its queue.
+    pub fn barrier_after(&self, first: Option<Barrier>) -> Barrier {
+        let this = self.clone();
+        Arc::new(move || {
+            let (first, now) = (first.as_ref().and_then(|first| first()), Instant::now());
+            let is_leading = this.view().own.is_leading();
+            if !is_leading || this.is_durable(now) {
+                return first;
+            }
+            let this = this.clone();
+            let waiting = async move {
+                OptionFuture::from(first).await;
+                // A node that is cut off cannot complete the command either.
+                let _ = this.hold_here(now).await;
+            };
+            Some(waiting.boxed())
+        })
     }
 
     /// Waits until what the app on `node` has committed so far would survive the loss of that node. The node must have been

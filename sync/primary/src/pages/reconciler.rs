@@ -351,9 +351,8 @@ impl Reconciler {
         let primary = self.primary.clone();
         let mut last = (None, Tickets::new());
         let mut names = None;
-        if !primary.0.config.has_files() {
-            return pending().await;
-        }
+        // A writer without files only confirms the tickets of nodes that have got their first directory before it.
+        let has_files = primary.0.config.has_files();
         loop {
             let tickets = primary.view().tickets();
             let captured = match self.capture().await {
@@ -382,7 +381,7 @@ impl Reconciler {
             tokio::select! {
                 () = primary.0.capture_wanted.notified() => {}
                 () = primary.until(|view| view.tickets() != last.1) => {}
-                () = sleep(interval) => {}
+                () = sleep(interval), if has_files => {}
             }
         }
     }

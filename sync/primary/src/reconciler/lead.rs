@@ -15,7 +15,7 @@ use crate::data::directory::{Member, Previous};
 use crate::data::history::{Lineage, Log};
 use crate::engine::connection::ReconnectingSession;
 use crate::engine::guard::Guard;
-use crate::engine::{Contents, Engine};
+use crate::engine::{Contents, Engine, Occasion};
 use crate::reconciler::control_loop::random;
 use crate::state::local::{Processes, Service};
 use crate::state::status::Role;
@@ -42,6 +42,8 @@ const LOSSY_LONE_QUIESCE_MAX: Duration = Duration::from_secs(10);
 /// A promotion that takes longer is reported.
 const PROMOTION_NOTICE: Duration = Duration::from_secs(3);
 const WARNINGS_INTERVAL: Duration = Duration::from_secs(30);
+/// How often every database is searched for routines that lower `synchronous_commit`.
+const ROUTINES_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Reconciler {
     pub(super) async fn found(&mut self, engine: Arc<dyn Engine>) -> Result<()> {
@@ -81,7 +83,8 @@ impl Reconciler {
                 error = self.require_standbys(&connection) => Err(error),
                 error = self.follow_resets(&server) => Err(error),
                 () = self.collect_warnings(&server) => pending().await,
-                may_keep_running = self.drain(&connection) => Ok(may_keep_running),
+                () = self.scan_for_weak_commits(&server) => pending().await,
+                may_keep_running = self.drain(&server, &connection) => Ok(may_keep_running),
             }
         };
         let may_keep_running = tokio::select! {
@@ -158,6 +161,9 @@ impl Reconciler {
             "ending its replication, and rolling back a transaction that arrived only in part";
         self.explain_delay(step, promoting).await?;
         self.create_standby_role(server, connection).await?;
+        let restoring = Self::restore_volatile_tables(connection);
+        self.explain_delay("making tables unlogged again", restoring)
+            .await;
         if lineage.epochs.len() == 1 {
             connection
                 .with(|session| async move { session.create_database().await })
@@ -335,12 +341,35 @@ impl Reconciler {
         }
     }
 
+    /// Until the first scan has succeeded, the relay checks every response.
+    async fn scan_for_weak_commits(&self, server: &Server) {
+        self.primary.until(|view| view.own.role == Role::Open).await;
+        let guard = self.primary.guard();
+        let Some(weak) = guard.as_ref().and_then(|it| it.weak_commits.as_ref()) else {
+            return pending().await;
+        };
+        loop {
+            let connection = server.connection();
+            let scanning = connection.with(|it| async move { it.may_weaken_commits().await });
+            match scanning.await {
+                Ok(is_suspected) => weak.is_suspected.store(is_suspected, Relaxed),
+                Err(error) => debug!(%error, "cannot search the databases for synchronous_commit"),
+            }
+            connection.close().await;
+            sleep(ROUTINES_INTERVAL).await;
+        }
+    }
+
     /// Waits for a handover, and ends the clients' work. Returns whether the role can move while the server runs.
-    async fn drain(&self, connection: &ReconnectingSession) -> bool {
+    async fn drain(&self, server: &Server, connection: &ReconnectingSession) -> bool {
         let primary = &self.primary;
         loop {
             primary.until(|view| view.successor().is_some()).await;
+            if !self.copy_volatile_tables(server).await {
+                continue;
+            }
             tokio::select! {
+                biased;
                 () = primary.until(|view| view.successor().is_none()) => {}
                 () = self.finish_work(connection) => break,
             }
@@ -352,6 +381,8 @@ impl Reconciler {
             "a writer closes once"
         );
         primary.update(|view| view.local.service = Service::Closing);
+        self.copy_last_volatile_tables(server, Occasion::Closed)
+            .await;
         let quiescing = async {
             if !connection
                 .with(|session| async move { session.quiesce().await })

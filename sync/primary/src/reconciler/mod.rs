@@ -3,6 +3,7 @@
 //! - `control_loop`: pursues the goal, also for SQLite.
 //! - `lead`, `follow`: the goals of a writer and of a standby.
 //! - `rollback`: replaces the writer's data with an earlier state.
+//! - `volatile`: carries unlogged and MEMORY tables through a handover.
 //! - `probe`, `process`: observe the server.
 
 pub(crate) mod control_loop;
@@ -11,6 +12,7 @@ mod lead;
 mod probe;
 mod process;
 mod rollback;
+mod volatile;
 
 use std::future::pending;
 use std::net::Ipv4Addr;
@@ -25,7 +27,7 @@ use tracing::{debug, info, warn};
 
 use crate::data::directory::{Directory, Member};
 use crate::engine::connection::ReconnectingSession;
-use crate::engine::{self, Engine, Session, Start, connection_limit};
+use crate::engine::{self, Engine, Occasion, Session, Start, connection_limit};
 use crate::process::server::Process;
 use crate::reconciler::control_loop::Reconcile;
 use crate::state::view::{Goal, View};
@@ -73,6 +75,21 @@ impl Reconcile for Reconciler {
             let view = self.primary.view();
             view.local.member.is_some() && view.member().is_none()
         };
+        let returns_as_standby = {
+            let view = self.primary.view();
+            view.own.is_leading()
+                && view.local.sample.is_some()
+                && view.record().is_some_and(|it| !it.standbys.is_empty())
+        };
+        if *goal == Goal::Stop
+            && let Some(server) = self
+                .server
+                .as_ref()
+                .filter(|_| returns_as_standby && !is_stopping)
+        {
+            self.copy_last_volatile_tables(server, Occasion::Stopping)
+                .await;
+        }
         if is_spent || is_stopping || is_disowned || *goal == Goal::Stop {
             self.stop().await;
         }

@@ -246,6 +246,18 @@ impl Redis {
         self.view().report()
     }
 
+    /// Whether the removal of `node` may discard acknowledged writes.
+    pub fn may_hold_only_copy(&self, node: &str) -> bool {
+        self.view().may_hold_only_copy(node)
+    }
+
+    /// With an operator's consent, makes this node's data the cluster's if no writer can be elected.
+    pub fn follow_override(&self, consent: basic_sql::Consent) {
+        if consent.overrides() {
+            self.update(|view| view.override_vote(Instant::now()));
+        }
+    }
+
     /// Passes the cluster's writer record to the view. Its update on each tick also lets the deadlines pass.
     async fn follow_cluster(&self, voter: Option<Voter>) {
         let mut cluster = voter.as_ref().map(Voter::quorum);

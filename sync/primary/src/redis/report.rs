@@ -4,7 +4,7 @@ use basic_sql::{Code, Error, Failover, NodeReport, Report, State, Topology};
 
 use super::view::View;
 
-const GIVE_UP: &str = "start those nodes and their Redis; `basic-agent remove NODE` gives up one that is gone, with the writes that only it has";
+const GIVE_UP: &str = "start those nodes and their Redis, with their data. If one is gone for good, `basic-agent remove NODE --lose-writes` gives up the writes that only it has. If one has returned empty, `basic-agent database writer NODE --lose-writes` does, on a NODE that has a copy";
 
 impl View {
     pub(super) fn report(&self) -> (Report, Failover) {

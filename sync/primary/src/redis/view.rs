@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basic_sql::{Error, Member};
-use basic_writer::{Election, Phase, Quorum, Record, Reports, Store, Version};
+use basic_writer::{Election, Phase, Quorum, Record, Report, Reports, Store, Version};
 
 use super::handover::{Handover, Role, Stage};
 use super::position::{Extent, Mark, Position, Stored};
@@ -280,6 +280,18 @@ impl View {
             }
         }
         self.cluster = record;
+    }
+
+    /// Makes this node the writer if the election waits for nodes that are absent or have lost their data.
+    pub(super) fn override_vote(&mut self, now: Instant) {
+        self.overrides_until = now + OVERRIDE_TIME;
+    }
+
+    /// A cache has no writes to lose.
+    pub(super) fn may_hold_only_copy(&self, node: &str) -> bool {
+        let is_member = self.others.contains_key(node);
+        !self.local.is_cache
+            && basic_writer::may_hold_only_copy(node, is_member, &self.quorum, &self.reports())
     }
 
     /// The relay may send the replies that it read before this observation began. Without a standby, a write must at
@@ -570,7 +582,8 @@ impl View {
                 let awaited = self.election.waiting_for();
                 now < self.overrides_until
                     && !awaited.is_empty()
-                    && awaited.iter().all(|node| !self.peers.contains_key(node))
+                    && (awaited.iter())
+                        .all(|node| reports.get(node).is_none_or(|it| it.has_lost_data))
             }
         };
         if is_due && self.own.is_ready && (self.quorum.record.is_some() || self.proposal.is_none())
@@ -682,6 +695,12 @@ impl View {
         });
         let mut reports: Reports<Position> = peers.chain([(node.clone(), own)]).collect();
         self.vouch(&mut reports);
+        let has_term = |report: &Report<Position>| Some(report.position.as_ref()?.term.is_some());
+        if !self.local.is_cache && reports.values().any(|it| has_term(it) == Some(true)) {
+            for report in reports.values_mut() {
+                report.has_lost_data = has_term(report) == Some(false);
+            }
+        }
         reports
     }
 }

@@ -154,7 +154,7 @@ impl Primary {
         Ok(())
     }
 
-    fn needs_confirmations(&self) -> bool {
+    pub(super) fn needs_confirmations(&self) -> bool {
         self.0.access.borrow().confirmers != Confirmation::NotRequired
     }
 

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use super::socket::Socket;
 use super::transport::{
     BIND_INTERVAL, BUFFER_BYTES, Listeners, REMOTE_CLIENTS_MAX, ROUTE_TIMEOUT, listen,
 };
-use super::{account, socket_login};
+use super::{account, socket_login, weak_commits};
 use crate::engine::guard::{ConnectionKey, Guard};
 use crate::relay::peers::{Purpose, connect_local, connect_local_from};
 use crate::state::access::{Access, Route};
@@ -200,9 +201,12 @@ impl Primary {
         let (requests, mut to_client) = tokio::io::split(client);
         let mut gate = self.0.access.subscribe();
         let mut end = self.0.access.subscribe();
+        let is_weakened = AtomicBool::new(false);
         let requesting = async {
             // Dropping the sending side passes the end on. The server's last words must still arrive.
-            let _ = self.pass_requests(&guard, key, requests, to_server).await;
+            let _ = self
+                .pass_requests(&guard, key, &is_weakened, requests, to_server)
+                .await;
             std::future::pending().await
         };
         let responding = async {
@@ -212,6 +216,7 @@ impl Primary {
                 let length = responses.read_buf(&mut buffer).await?;
                 self.0.traffic.fetch_add(1, Relaxed);
                 (self.check_response(&guard).await).map_err(io::Error::other)?;
+                (self.await_weak_commits(&guard, &is_weakened).await).map_err(io::Error::other)?;
                 let may_respond = gate
                     .wait_for(|access| !access.holding || access.serving != serving)
                     .await;
@@ -320,10 +325,12 @@ impl Primary {
         &self,
         guard: &Guard,
         key: ConnectionKey,
+        is_weakened: &AtomicBool,
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
     ) -> io::Result<()> {
         let mut buffer = Vec::with_capacity(BUFFER_BYTES);
+        let mut requests = weak_commits::Requests::default();
         loop {
             buffer.clear();
             let length = from.read_buf(&mut buffer).await?;
@@ -335,6 +342,12 @@ impl Primary {
                 return tokio::io::copy(&mut from, &mut tokio::io::sink())
                     .await
                     .map(drop);
+            }
+            if guard.weak_commits.is_some()
+                && !is_weakened.load(Relaxed)
+                && requests.may_weaken(&buffer)
+            {
+                is_weakened.store(true, Relaxed);
             }
             to.write_all(&buffer).await?;
         }

@@ -5,6 +5,7 @@
 //! - `socket`: keeps the Unix socket and its directory in place.
 //! - `replication`, `peers`: a standby's connection to its source, and connections to other agents.
 //! - `cancellation`: holds a response that may depend on a commit which no standby has.
+//! - `weak_commits`: does the same for PostgreSQL's commits that were told not to wait.
 //! - `clients`: leads a client to the writer's server, for the database and for Redis.
 //! - `barrier`: holds a client's queries until the other nodes have this node's files.
 //! - `container`: listeners inside the container that has the server's name.
@@ -22,3 +23,4 @@ pub(crate) mod replication;
 pub(crate) mod socket;
 mod socket_login;
 pub(crate) mod transport;
+mod weak_commits;

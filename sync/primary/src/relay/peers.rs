@@ -41,6 +41,8 @@ pub(crate) enum Purpose {
     Copy,
     /// The output of the engine's snapshot program follows.
     Snapshot,
+    /// A frame with a length follows, and then an exact copy of the server. An older agent refuses it.
+    ExactCopy,
     /// One frame follows, once the server has applied that much.
     Checksums(Log),
 }

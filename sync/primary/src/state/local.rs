@@ -74,6 +74,12 @@ pub(crate) struct Local {
     pub(crate) confirmers: Confirmation,
     pub(crate) service: Service,
     pub(crate) processes: Processes,
+    /// The standbys lack the rows of the writer's unlogged tables, so no handover may take place yet.
+    pub(crate) keeps_role: bool,
+    /// The last copy of those tables has failed.
+    pub(crate) has_copy_failed: bool,
+    /// Why the last handover was called off.
+    pub(crate) refused_handover: Option<Error>,
     pub(crate) is_copying: bool,
     pub(crate) is_full: bool,
     /// The running server's program has been replaced.
@@ -116,6 +122,9 @@ impl Local {
         self.has_reset_log = false;
         self.service = Service::Serving;
         self.processes = Processes::Permitted;
+        self.keeps_role = false;
+        self.has_copy_failed = false;
+        self.refused_handover = None;
         self.confirmers = Confirmation::default();
         self.restamp(|stamp| stamp.confirmation = Confirmation::NotRequired);
     }

@@ -44,6 +44,7 @@ impl View {
         let local = &self.local;
         let mut problems = local.warnings.clone();
         problems.extend(local.interruption.clone());
+        problems.extend(local.refused_handover.clone());
         problems.extend(local.socket_problem.clone());
         problems.extend(Failover::storage_problem(&self.quorum));
         if local.port.is_some() && local.sample.is_none() {

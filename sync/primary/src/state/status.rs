@@ -171,6 +171,7 @@ impl Status {
             report.size = position.log.total();
         }
         report.is_empty = self.contents.is_some_and(|it| it != Contents::Tables);
+        report.has_lost_data = report.is_empty && self.lineage.is_none();
         report.is_leading = self.is_leading();
         report.has_never_followed = !self.intact;
         report.has_backlog = self.backlog > 0;

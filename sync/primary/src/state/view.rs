@@ -627,6 +627,7 @@ impl View {
 
     fn collect_reports(&self) -> Reports<Position> {
         let mut own = self.own.report();
+        own.keeps_role = self.local.keeps_role;
         own.is_copying = self.local.is_copying;
         own.needs_lease = self.config.serves_only_on_writer;
         own.busy = self.local.service != Service::Closed;

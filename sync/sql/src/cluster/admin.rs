@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::view::{State, View};
 use super::wire::Request;
 use super::writer::HANDOVER_TIMEOUT;
-use super::{Consent, Database, Override, TICK, blocking};
+use super::{Consent, Database, TICK, blocking};
 use crate::engine::HasDialect;
 use crate::error::{Code, Error, Result};
 use crate::replica::{
@@ -61,14 +61,12 @@ impl Database {
         blocking(move || replica::plan(config, true)).await
     }
 
-    /// Hands the writer's role to `node`, also without a majority, and waits for the handover.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the released function is an operator's request"
-    )]
-    pub async fn set_writer(&self, node: &str) -> Result<()> {
-        self.change_writer(node, Consent::Override(Override::by_operator()))
-            .await
+    /// Whether the removal of `node` may discard acknowledged writes. Without a fenced writer, that is not known.
+    pub fn may_hold_only_copy(&self, node: &str) -> bool {
+        match self.primary() {
+            Some(primary) => primary.may_hold_only_copy(node),
+            None => self.view().may_hold_only_copy(node),
+        }
     }
 
     /// The nodes to which the writer can hand over and which would keep the role, the best first.

@@ -86,10 +86,15 @@ pub struct Restored {
     /// The file that holds the database as it was before.
     #[schema(value_type = Option<String>)]
     pub saved: Option<PathBuf>,
+    /// The files that hold the server's other databases as they were before.
+    #[schema(value_type = Vec<String>)]
+    pub also_saved: Vec<PathBuf>,
     /// What was not restored, in words.
     pub omitted: Vec<String>,
     /// The server's accounts that were missing, and were created.
     pub accounts: Vec<String>,
+    /// Data or accounts of the backup are among `omitted`.
+    pub is_incomplete: bool,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -114,9 +119,7 @@ impl Database {
     /// The schema and every row committed so far.
     pub async fn backup(&self) -> Result<Backup> {
         if let Some(primary) = self.primary() {
-            let (content, mut omitted) = self.dump(primary).await?;
-            let columns = self.float_columns().await?;
-            omitted.extend(dump::rounding(&qualified(columns)));
+            let (content, omitted) = self.dump(primary).await?;
             return Ok(Backup::new(content, omitted));
         }
         self.require_ready("a backup would lack rows")?;
@@ -190,7 +193,10 @@ impl Database {
             let may_look = config.url.sqlite_path().is_none()
                 || primary.report().writer.as_ref() == Some(&config.node);
             let replaces = mode.deletes()
-                || (matches!(mode, Restore::All { .. }) && may_look && !this.has_rows().await);
+                || (matches!(mode, Restore::All { .. })
+                    && may_look
+                    && !this.has_rows().await
+                    && !this.has_other_databases().await);
             this.load(primary, file, replaces).await
         });
         (restoring.await).map_err(|error| Error::new(Code::Other, error.to_string()))?
@@ -207,6 +213,7 @@ impl Database {
             }
         }
         let is_ready = self.view().own.state == State::Ready;
+        let has_dump = parts.dump.is_some();
         let load = self.on_worker(move |worker| {
             let is_wanted = is_all || (is_ready && !worker.has_tables()?);
             let dump = parts.dump.filter(|_| is_wanted);
@@ -222,6 +229,7 @@ impl Database {
                         .change(|replica| replica.restore(parts.rows, true))
                         .await
                 {
+                    restored.is_incomplete = true;
                     restored
                         .omitted
                         .push(format!("FLOAT values beyond six digits: {error}"));
@@ -237,6 +245,9 @@ impl Database {
                 });
                 let (mut restored, rest) = (Restored::from(rows.await?), beyond_rows(inventory));
                 let lacks_some = |it: &Inventory| !it.tables.is_empty() || !it.objects.is_empty();
+                // Views and routines stay as they are, but the rows of unreplicated tables are only in the dump.
+                restored.is_incomplete = unloaded.is_some()
+                    || (has_dump && inventory.is_some_and(|rest| !rest.tables.is_empty()));
                 restored.omitted.extend(match unloaded {
                     Some(Err(error)) => Some(format!("{rest}: {error}")),
                     _ => inventory.is_none_or(lacks_some).then_some(rest),
@@ -292,6 +303,23 @@ impl Database {
             }
             Ok(false)
         });
+        found.await.unwrap_or(true)
+    }
+
+    /// Whether the server has other databases, which may have rows too. So may a server that cannot be asked.
+    async fn has_other_databases(&self) -> bool {
+        let url = self.0.config.url.clone();
+        let sql = match url.dialect() {
+            Dialect::Sqlite => return false,
+            Dialect::Postgres => {
+                "SELECT 1 FROM pg_database WHERE datname NOT IN ('template0', 'template1', 'postgres', current_database())"
+            }
+            Dialect::Mysql => {
+                "SELECT 1 FROM information_schema.tables WHERE table_schema \
+                NOT IN ('mysql', 'information_schema', 'performance_schema', 'sys', DATABASE()) LIMIT 1"
+            }
+        };
+        let found = blocking(move || Ok(!engine::connect(&url)?.query(sql, &[])?.is_empty()));
         found.await.unwrap_or(true)
     }
 

@@ -12,8 +12,8 @@ pub enum Consent {
 
 /// A person's permission to override the voters. It can leave two writers, and lose acknowledged writes.
 ///
-/// Only the two routes behind `basic-agent database writer NODE` may obtain one. `.clippy.toml` forbids its constructor
-/// everywhere else, and with it the released functions that imply it.
+/// Only the routes behind `basic-agent database writer NODE --lose-writes` may obtain one. `.clippy.toml` forbids its
+/// constructor everywhere else.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Override(());

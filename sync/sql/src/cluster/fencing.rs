@@ -293,6 +293,15 @@ impl View {
         )
     }
 
+    /// See [`basic_writer::may_hold_only_copy`].
+    pub(super) fn may_hold_only_copy(&self, node: &str) -> bool {
+        let is_member = self.membership.others.contains_key(node);
+        let fenced = self.record().zip(self.fencing.quorum.as_ref());
+        fenced.is_some_and(|(record, quorum)| {
+            basic_writer::may_hold_only_copy(node, is_member, quorum, &self.reports(record))
+        })
+    }
+
     /// Whether a stopping node has passed on its roles, or cannot.
     pub(super) fn has_left(&self) -> bool {
         !self.fencing.election.is_needed()
@@ -452,6 +461,10 @@ impl View {
             (report.data_term, report.size) = (status.term, status.vector.total());
             (report.preferred, report.leaving, report.waiting) =
                 (self.is_candidate(status), vote.leaving, vote.waiting);
+            // A database that was filled from a peer is in no term until a writer has accepted it.
+            report.has_lost_data = report.health == Health::Ready
+                && status.term == 0
+                && self.nodes().any(|(_, other)| other.term > 0);
             report.busy = is_working && status.writing_to.contains(writer);
             report.sees_writer = status.connected.contains(writer);
             Some((node.clone(), report))

@@ -34,19 +34,8 @@ pub trait Primary: Send + Sync {
     async fn leave(&self);
     async fn stop(&self);
     async fn plan(&self) -> Result<Plan>;
-    async fn set_writer(&self, node: &str) -> Result<()>;
-    /// An implementation with only the released methods cannot promise a vote.
-    #[doc(hidden)]
-    #[expect(clippy::disallowed_methods, reason = "the operator has consented")]
-    async fn change_writer(&self, node: &str, consent: Consent) -> Result<()> {
-        match consent {
-            Consent::Override(_) => self.set_writer(node).await,
-            Consent::Vote => Err(Error::new(
-                Code::Invalid,
-                "this database has no handover by vote",
-            )),
-        }
-    }
+    async fn change_writer(&self, node: &str, consent: Consent) -> Result<()>;
+    fn may_hold_only_copy(&self, node: &str) -> bool;
     #[doc(hidden)]
     fn successors(&self) -> Vec<String> {
         Vec::new()

@@ -34,27 +34,6 @@ impl View {
         let mut warn = |message: String, next: &str| {
             problems.push(Error::new(Code::Redundancy, message).next(next));
         };
-        let nodes = |condition: &dyn Fn(Option<bool>) -> bool| {
-            let nodes = self
-                .nodes()
-                .filter(|(_, status)| condition(status.vote.as_ref().map(|vote| vote.required)));
-            nodes
-                .map(|(node, _)| node.as_str())
-                .collect::<Vec<_>>()
-                .join(", ")
-        };
-        let (with, without) = (
-            nodes(&|set| set == Some(true)),
-            nodes(&|set| set == Some(false)),
-        );
-        if !with.is_empty() && !without.is_empty() {
-            warn(
-                format!(
-                    "require_majority is set on {with} but not on {without}; it applies to all of them"
-                ),
-                "give all nodes the same [database] require_majority",
-            );
-        }
         let others = self
             .membership
             .others
@@ -63,9 +42,9 @@ impl View {
             .count();
         match self.record() {
             None if self.wants_record() && !self.expects_record() => {
-                let old = nodes(&|set| set.is_none());
-                let mut missing: Vec<_> = self.absent().map(String::as_str).collect();
-                missing.extend(Some(old.as_str()).filter(|old| !old.is_empty()));
+                let old = self.nodes().filter(|(_, status)| status.vote.is_none());
+                let missing = self.absent().chain(old.map(|(node, _)| node));
+                let missing = Vec::from_iter(missing.map(String::as_str));
                 if !missing.is_empty() && self.own.claim.is_some() {
                     warn(
                         format!(
@@ -74,18 +53,6 @@ impl View {
                         ),
                         "upgrade and start those nodes, or remove them",
                     );
-                }
-            }
-            None if !self.wants_record() && self.own.is_ready() && !self.config.writes_anywhere => {
-                if !quorum.witnesses.is_empty() && self.absent().next().is_none() {
-                    warn(
-                        "the witness has no effect, because no node requires a majority".to_owned(),
-                        "set [database] require_majority = true on the nodes with a database",
-                    );
-                } else if others == 1 && self.membership.others.len() == 1 {
-                    let message = "both nodes write if the network between them fails, and updates can then be lost";
-                    let next = "set [database] require_majority = true, and add a witness on a third host: `sudo basic-agent token` prints TOKEN here, and `sudo basic-agent join TOKEN --witness --service` joins there";
-                    problems.push(Error::new(Code::Hint, message).next(next));
                 }
             }
             None => {}

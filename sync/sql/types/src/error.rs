@@ -141,7 +141,7 @@ impl Error {
                 "start or upgrade that node's agent with [database] configured, or remove the node"
             }
             Code::NoWriter => {
-                "restore the other nodes or the network. Only if those hosts are gone for good and stay off, override the vote with `basic-agent database writer NODE`"
+                "restore the other nodes or the network. Only if those hosts are gone for good and stay off, override the vote with `basic-agent database writer NODE --lose-writes`"
             }
             Code::Unacknowledged => "check whether it took effect before you repeat it",
             Code::Displaced => {

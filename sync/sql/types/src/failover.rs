@@ -73,7 +73,7 @@ impl Failover {
         if others == 1 && quorum.voters.len() == 1 && quorum.witnesses.is_empty() {
             warn(
                 "two nodes cannot outvote each other, so a failure of the writer needs an operator",
-                "add a witness on a third host: `sudo basic-agent token` prints TOKEN here, and `sudo basic-agent join TOKEN --witness --service` joins there",
+                "add a witness on a third host: `sudo basic-agent token` prints a token here, and `sudo basic-agent join - --witness --service` joins there",
             );
         }
         warnings

@@ -21,7 +21,7 @@ pub struct Omission {
 pub enum OmissionKind {
     /// It follows from the settings or the engine, as ignored files and rounded values do.
     Inherent,
-    /// It is another database of the server, which only the continuous backup has.
+    /// It is another database of the server, which an earlier release's backup and the dump of a recovery point lack.
     OtherDatabase,
     /// Reading it has failed. The kinds of later versions count as this one.
     #[serde(other)]

@@ -18,6 +18,11 @@ def put(node, key, collection="users", **fields):
     assert request(node.api, path, fields, method="PUT").status < 300
 
 
+def put_locally(node, key, **fields):
+    """Writes a user on a node that may reach no other."""
+    request(node.api, f"/v1/data/users/{key}?acks=local", fields, method="PUT").expect(200)
+
+
 def put_many(node, keys, collection="users"):
     puts = [{"op": "put", "collection": collection, "key": str(key), "value": {}} for key in keys]
     assert request(node.api, "/v1/data:batch", {"operations": puts}).status < 300

@@ -58,7 +58,7 @@ def outside(host):
     return path
 
 
-def restore(node, *arguments):
+def restore(node, *arguments, code=0):
     """Returns the command's remarks."""
     words = (node.binary, "restore", *arguments, "--config", node.config)
-    return run("sh", "-c", '"$@" 2>&1', "sh", *words)
+    return run("sh", "-c", '"$@" 2>&1', "sh", *words, code=code)

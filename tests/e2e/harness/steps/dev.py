@@ -18,8 +18,8 @@ def try_dev(directory, agent, server=SERVER, user="ann"):
     with background(directory / f"{user}.log", "env", "-C", directory, *command, database) as dev:
         wait(lambda: "dashboard: " in dev.log.read_text() or not dev.running)
         account(port + 12, "register", user).expect(200)
-        for app in (port + 3, port + 13, port + 23):
-            wait(lambda app=app: account(app, "login", user).expect(200))
+        for proxy in (port + 2, port + 12, port + 22):
+            account(proxy, "login", user).expect(200)
         users = request(port + 22, "/api/v1/users").expect(200).text
         assert "WARN" not in dev.log.read_text()
         # The generated configuration file has the ports that --base-port chose.

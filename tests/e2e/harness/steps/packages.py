@@ -1,11 +1,15 @@
 """Debian packages of the agent. The real one needs cargo-deb, which takes minutes to compile."""
 
+import itertools
 import shutil
+from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from harness.nodes import AGENT
-from harness.support import REPOSITORY, SCRIPTS, run
+from harness.support import REPOSITORY, SCRIPTS, repeating, run, wait
+
+RUNNING_DIGEST = "cksum </proc/$(systemctl show -P MainPID basic-agent)/exe"
 
 
 def build(tree, version, directory):
@@ -44,3 +48,36 @@ def pack_release(directory, version, commit, binary):
             text = run("git", "-C", REPOSITORY, "show", f"{commit}:scripts/deploy/{source}")
             (tree / path).write_text(text)
         build(tree, version, directory)
+
+
+def apt_install(machine, package):
+    machine.sh(f"DEBIAN_FRONTEND=noninteractive apt-get -qq install /mnt/{package}.deb")
+
+
+def upgrade_under_writes(machines, send):
+    """Upgrades the first host last. `send` places an order through another node, and must not fail.
+
+    Returns the orders.
+    """
+    first, second, third = machines
+    placed, numbers = set(), itertools.count()
+
+    @contextmanager
+    def ordering(machine):
+        def order():
+            name = f"order{next(numbers)}"
+            send(machine, name)
+            placed.add(name)
+
+        with repeating(order):
+            yield
+
+    for machine, other in (third, second), (second, third), (first, second):
+        released = machine.sh(RUNNING_DIGEST)
+        with ordering(other):
+            apt_install(machine, "current")
+            machine.sh("systemctl restart basic-agent")
+            wait(machine.sh, "curl -f 127.0.0.1:9401/readyz")
+        assert machine.sh(RUNNING_DIGEST) != released
+    print(f"upgrade: {len(placed)} orders, none failed")
+    return placed

@@ -39,7 +39,7 @@ def follow(host, title, **replacements):
         host.settings[f"jobs.{name}"] = job | {"schedule": OFTEN}
     for name, service in recipe.get("services", {}).items():
         host.settings[f"services.{name}"] = service
-    if "strategy" in recipe["proxy"]:
+    if "strategy" in recipe.get("proxy", {}):
         host.settings["proxy"]["strategy"] = recipe["proxy"]["strategy"]
     for path, route in recipe.get("routes", {}).items():
         host.settings[f'routes."{path}"'] = route

@@ -25,9 +25,10 @@ def drop_in(machine, unit, *settings):
     machine.sh("systemctl daemon-reload")
 
 
-def detect(machine, command, flags=""):
+def detect(machine, command, flags="", token=None):
     own = f"--id {machine.name} --advertise {machine.address}:9400"
-    return f"basic-agent {command} --detect --yes --service {own} {flags}"
+    variable = f"BASIC_AGENT_JOIN_TOKEN={token} " if token else ""
+    return f"{variable}basic-agent {command} --detect --yes --service {own} {flags}"
 
 
 def init(machine, port, flags=""):

@@ -132,7 +132,7 @@ class Stack(Members):
 
     def form_cluster(self, values: Mapping[str, object] = DEPLOY) -> None:
         first, *others = self.hosts
-        flags = ["--closed", settings({**TOLERANT, **values})]
+        flags = [settings({**TOLERANT, **values})]
         flags += ["--run-on all"] if self.run_on == "all" else []
         first.start(init(first, order_shop.PORT, " ".join(flags))).expect()
         self.heartbeats.members.add(first.name)

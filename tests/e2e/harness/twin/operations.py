@@ -63,7 +63,8 @@ def settings_in_place(scene: Scene) -> Iterator[None]:
         output = _run(
             scene,
             f"configure --set deploy.migrate=/bin/true --set {health}=http://127.0.0.1:8080/health"
-            " --set jobs.report.command=/bin/true --set jobs.report.schedule=@yearly",
+            " --set jobs.report.command=/bin/true --set jobs.report.schedule=@yearly"
+            " --set jobs.report.user=root",
         )
         assert "nothing else restarts" in output, output
         _run(scene, "jobs run report")

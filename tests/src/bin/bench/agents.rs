@@ -63,7 +63,7 @@ pub(crate) struct Settings<'a> {
     pub(crate) proxy_workers: Option<u16>,
     /// Whether other nodes reach each app through its agent's peer port, as between real hosts.
     pub(crate) hides_apps: bool,
-    /// How many peers must sync each of the bench's writes before it is acknowledged.
+    /// How many peers must sync each of the bench's writes before it is acknowledged, if not the default.
     pub(crate) acks: Option<u16>,
 }
 

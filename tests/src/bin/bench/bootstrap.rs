@@ -229,7 +229,10 @@ impl Writers {
                     if stop.load(Ordering::Relaxed) {
                         break;
                     }
-                    let url = format!("{api}/v1/data/writers/{writer}-{}", number % 10_000);
+                    let url = format!(
+                        "{api}/v1/data/writers/{writer}-{}?acks=local",
+                        number % 10_000
+                    );
                     let answer = client
                         .call(Method::PUT, &url, DATA.value(number).into())
                         .await?;

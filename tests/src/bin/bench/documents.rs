@@ -67,7 +67,7 @@ async fn in_batches<O>(api: &str, numbers: Range<u64>, operation: O) -> anyhow::
 where
     O: Fn(u64) -> String + Copy + Send + 'static,
 {
-    let url = format!("{api}/v1/data:batch");
+    let url = format!("{api}/v1/data:batch?acks=local");
     let next = Arc::new(AtomicU64::new(numbers.start));
     let mut loaders = JoinSet::new();
     for _ in 0..LOADERS {

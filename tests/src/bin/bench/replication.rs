@@ -6,8 +6,9 @@
 //! node and then spread over all nodes. A round counts only if every acknowledged write was seen on
 //! every other node.
 //!
-//! The agent has two rows: with its default acknowledgement, and with the `acks` that make a
-//! majority, which is the durability of an etcd write.
+//! The agent's first row has its default, which waits for one peer. With three nodes that is a
+//! majority, which is the durability of an etcd write. A larger cluster gets a row for its majority
+//! too. The last row has `acks=local`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -86,12 +87,12 @@ const COLUMNS: &[Column] = &[
 const GOALS: &[Goal] = &[
     Goal::beside(Program::Etcd, "visible_p50_ms", Bound::AtMost(0.5)),
     Goal::beside(Program::Etcd, "visible_p99_ms", Bound::AtMost(0.5)),
-    Goal::beside(Program::Etcd, "writes_per_second", Bound::AtLeast(5.0)),
+    Goal::beside(Program::Etcd, "writes_per_second", Bound::AtLeast(2.0)),
     Goal::beside(Program::Etcd, "processor_us_per_write", Bound::AtMost(0.25)),
     Goal::beside(
         Program::Etcd,
         "writes_per_second_on_all",
-        Bound::AtLeast(5.0),
+        Bound::AtLeast(2.0),
     ),
     Goal::beside(
         Program::Etcd,
@@ -126,7 +127,11 @@ pub(crate) async fn run(
     let mut ours = Vec::new();
     if arguments.wants_ours() {
         ours.push((None, Figures::new(OURS, Agents::version()?)));
-        ours.push((Some(nodes / 2), Figures::new(&majority, Agents::version()?)));
+        if nodes / 2 > 1 {
+            ours.push((Some(nodes / 2), Figures::new(&majority, Agents::version()?)));
+        }
+        let local = format!("{OURS} acks=local");
+        ours.push((Some(0), Figures::new(&local, Agents::version()?)));
     }
     let mut theirs = None;
     let mut absent = Vec::new();
@@ -145,7 +150,8 @@ pub(crate) async fn run(
                 acks: *acks,
                 ..Settings::default()
             };
-            let name = format!("agents-{round}-acks-{}", acks.unwrap_or(0));
+            let acks = acks.map_or("default".to_owned(), |acks| acks.to_string());
+            let name = format!("agents-{round}-acks-{acks}");
             let cluster = Agents::start_with(workspace, &name, nodes, settings).await?;
             let round = effort.spend(cluster).await.context(figures.name.clone())?;
             figures.add_round(COLUMNS, &round);
@@ -171,27 +177,34 @@ pub(crate) async fn run(
         goals: GOALS,
         notes: vec![
             format!(
-                "Acknowledged means synced on the receiving node ({OURS}) or on a majority ({majority}, etcd)."
+                "Acknowledged means synced on two nodes ({OURS}), on a majority (etcd, acks=N) or on the receiving node (acks=local)."
             ),
             "CPU/write is the processor time of all nodes for a write of one of 64 writers."
                 .to_owned(),
         ],
     };
-    table.notes.extend(like_for_like(&table));
+    table.notes.extend(like_for_like(&table, &majority));
     Ok(table)
 }
 
 /// The agent's majority row divided by etcd's, if both were measured. The table itself computes
 /// ratios only for the agent's first row.
-fn like_for_like(table: &Table) -> Option<String> {
+fn like_for_like(table: &Table, majority: &str) -> Option<String> {
+    let row = |name: &str| {
+        table
+            .contestants
+            .iter()
+            .position(|figures| figures.name == name)
+    };
+    let (ours, etcd) = (row(majority)?, row("etcd")?);
     let json = table.to_json();
     let figure = |row: usize, key: &str| json["contestants"][row]["figures"][key].as_f64();
     let ratios = COLUMNS.iter().map(|column| {
-        let ratio = figure(1, column.key)? / figure(2, column.key)?;
+        let ratio = figure(ours, column.key)? / figure(etcd, column.key)?;
         Some(format!("{} {ratio:.2}", column.heading))
     });
     let ratios = ratios.collect::<Option<Vec<_>>>()?.join(", ");
-    Some(format!("{} / etcd: {ratios}", table.contestants[1].name))
+    Some(format!("{majority} / etcd: {ratios}"))
 }
 
 /// The throughput and CPU time per write with concurrent writers.

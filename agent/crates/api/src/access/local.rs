@@ -84,9 +84,7 @@ impl LocalAccess {
     pub(super) fn policy(&self) -> AccessPolicy {
         AccessPolicy {
             closed: self.is_closed(),
-            warnings: self
-                .loaded
-                .access_warnings(rustix::process::geteuid().is_root()),
+            warnings: self.loaded.access_warnings(),
         }
     }
 

@@ -25,9 +25,9 @@ use basic_membership::{AnnouncedState, Cluster};
 use futures_util::future::OptionFuture;
 use futures_util::{StreamExt as _, stream};
 
-use crate::Parts;
 use crate::caller::Caller;
 use crate::problem::Problem;
+use crate::{Parts, Replicas};
 use accounts::Class;
 pub use local::LocalAccess;
 use policy::Rule;
@@ -61,6 +61,7 @@ pub(crate) struct Access {
     tenants: Tenants,
     cluster: Cluster,
     audit: AuditLog,
+    replicas: Replicas,
     /// `None` in an API that a program has built from the released parts.
     local: Option<Arc<LocalAccess>>,
     auth: Auth,
@@ -77,6 +78,7 @@ impl Access {
             tenants: Tenants::new(parts.replica.clone(), records.clone(), audit.clone()),
             cluster: parts.cluster.clone(),
             audit: audit.clone(),
+            replicas: parts.replicas.clone(),
             local,
             auth: parts.config.access.auth,
             insecure: parts.config.peer.insecure,

@@ -11,12 +11,13 @@ use basic_agent_api_types::access::{
     NewToken, Role, Tenant, TenantLimits, TenantList, TenantStatus,
 };
 use basic_agent_control::access::{QuotaError, TokenError};
+use tokio::time::Instant;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::{Access, LocalAccess};
 use crate::caller::Caller;
-use crate::extract::{JsonBody, Named, Params};
+use crate::extract::{JsonBody, Named, Params, WAIT_DEFAULT};
 use crate::problem::{Problem, Reply};
 
 pub(crate) fn routes(access: Arc<Access>) -> OpenApiRouter {
@@ -118,9 +119,14 @@ async fn revoke(
     caller: Caller,
 ) -> Reply<AccessToken> {
     caller.require_verified_admin("revoking tokens")?;
-    Ok(Json(
-        access.tokens.revoke(&name, &caller.actor(by, why)?).await?,
-    ))
+    let revoked = access.tokens.revoke(&name, &caller.actor(by, why)?).await?;
+    // A revocation that only this node has would leave the token valid on the others, and end with this host.
+    let copied = access.replicas.until_copied(Instant::now() + WAIT_DEFAULT);
+    copied.await.map_err(|problem| {
+        problem
+            .with_next("the other nodes may still accept the token; revoke it on one of them too")
+    })?;
+    Ok(Json(revoked))
 }
 
 /// Lists the tenants with their usage and limits.

@@ -6,6 +6,8 @@
 //! - New files and settings files are not, because most update scripts leave them alone.
 //! - Whatever differs is copied before an update, also before one that no operator has asked for. Afterwards the copies
 //!   are kept of those files that the script has overwritten.
+//! - Without a fingerprint, as before the first deployment, any file may have been changed by hand. So all are copied, and
+//!   those that the script has overwritten are kept. They are no finding, because every first deployment leaves some.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -18,7 +20,7 @@ use basic_agent_api_types::millis;
 use basic_os::{atomic, paths};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::fingerprint::Scans;
 
@@ -27,6 +29,9 @@ const FINGERPRINT_FILE: &str = "deployed-files.json";
 const SAVED_DIRECTORY: &str = "changed-by-hand";
 /// Holds the copies until an update is complete. A failed one is followed by a rollback, which may overwrite more.
 const PENDING_DIRECTORY: &str = "changed-by-hand.pending";
+/// The same two for an update that had no fingerprint to compare with.
+pub(super) const UNCOMPARED_DIRECTORY: &str = "before-deployment";
+const UNCOMPARED_PENDING_DIRECTORY: &str = "before-deployment.pending";
 /// The files that a message names.
 const NAMED_MAX: usize = 3;
 
@@ -82,12 +87,25 @@ impl ChangesByHand {
     pub(super) async fn save(&self) -> io::Result<()> {
         let mut recorded = self.recorded.lock().await;
         let changes = self.compare(&mut recorded, Duration::ZERO).await?;
-        let files = changes.into_iter().flat_map(|it| it.files);
-        let files = Vec::from_iter(files.filter(|_| self.scans.tagged_project().is_none()));
+        let (files, pending) = match changes {
+            // The code of such a project is an image, which stays.
+            _ if self.scans.tagged_project().is_some() => (Vec::new(), PENDING_DIRECTORY),
+            Some(changes) => (changes.files, PENDING_DIRECTORY),
+            None => {
+                let (all, _) = self.fingerprint(Duration::ZERO).await?;
+                (all.into_keys().collect(), UNCOMPARED_PENDING_DIRECTORY)
+            }
+        };
         let data_dir = self.data_dir.clone();
         spawn_blocking(move || {
-            for file in files {
-                copy(&file, &data_dir.join(PENDING_DIRECTORY))?;
+            // The copies from before a failed update must not be replaced by what that update has left.
+            keep_uncompared(&data_dir)?;
+            for file in &files {
+                copy(file, &data_dir.join(pending))?;
+            }
+            if !files.is_empty() {
+                // One call, because an app may have tens of thousands of files.
+                rustix::fs::syncfs(fs::File::open(&data_dir)?)?;
             }
             paths::if_present(fs::remove_file(data_dir.join(FINGERPRINT_FILE)))
         })
@@ -102,7 +120,14 @@ impl ChangesByHand {
         let mut recorded = self.recorded.lock().await;
         let recording = async {
             let data_dir = self.data_dir.clone();
-            if let Some(saved) = spawn_blocking(move || keep_overwritten(&data_dir)).await?? {
+            let keeping = spawn_blocking(move || {
+                keep_uncompared(&data_dir)?;
+                keep_overwritten(
+                    &data_dir.join(PENDING_DIRECTORY),
+                    &data_dir.join(SAVED_DIRECTORY),
+                )
+            });
+            if let Some(saved) = keeping.await?? {
                 *self.last_saved.lock() = Some(saved);
             }
             let fingerprint = self.fingerprint(Duration::ZERO).await?.0;
@@ -224,7 +249,7 @@ fn read(path: &Path) -> io::Result<Recorded> {
         .map_err(corrupt)
 }
 
-/// The copy has the file's whole path below `directory`.
+/// The copy has the file's whole path below `directory`. The caller makes it durable.
 fn copy(file: &Path, directory: &Path) -> io::Result<()> {
     let Some(mut source) = paths::if_present(paths::open(file))? else {
         return Ok(());
@@ -236,17 +261,24 @@ fn copy(file: &Path, directory: &Path) -> io::Result<()> {
     // A draft inside the directory would count as a saved file after a crash.
     let draft = atomic::draft(&directory.with_added_extension("new"))?;
     io::copy(&mut source, &mut draft.as_file())?;
-    atomic::persist(draft, &target)
+    draft.persist(&target)?;
+    Ok(())
+}
+
+fn keep_uncompared(data_dir: &Path) -> io::Result<()> {
+    let pending = data_dir.join(UNCOMPARED_PENDING_DIRECTORY);
+    if let Some(saved) = keep_overwritten(&pending, &data_dir.join(UNCOMPARED_DIRECTORY))? {
+        info!(directory = %saved.display(), "saved the files that an update without a fingerprint has overwritten");
+    }
+    Ok(())
 }
 
 /// Deletes the pending copies of the files that are still in place. Returns where it has moved the others.
-fn keep_overwritten(data_dir: &Path) -> io::Result<Option<PathBuf>> {
-    let pending = data_dir.join(PENDING_DIRECTORY);
-    if !pending.try_exists()? || !prune(&pending, Path::new("/"))? {
+fn keep_overwritten(pending: &Path, saved: &Path) -> io::Result<Option<PathBuf>> {
+    if !pending.try_exists()? || !prune(pending, Path::new("/"))? {
         return Ok(None);
     }
-    let saved = data_dir.join(SAVED_DIRECTORY);
-    paths::create_dir_all(&saved, 0o700)?;
+    paths::create_dir_all(saved, 0o700)?;
     let target = saved.join(millis(SystemTime::now()).to_string());
     fs::rename(pending, &target)?;
     Ok(Some(target))
@@ -311,14 +343,15 @@ mod tests {
             fs::write(file, "by hand").unwrap();
             copy(file, &root.join(PENDING_DIRECTORY)).unwrap();
         };
+        let keep = || keep_overwritten(&root.join(PENDING_DIRECTORY), &root.join(SAVED_DIRECTORY));
         save(&kept);
-        assert_eq!(keep_overwritten(&root).unwrap(), None);
+        assert_eq!(keep().unwrap(), None);
         [&kept, &replaced, &deleted]
             .into_iter()
             .for_each(|it| save(it));
         fs::write(&replaced, "by the script").unwrap();
         fs::remove_file(&deleted).unwrap();
-        let saved = keep_overwritten(&root).unwrap().unwrap();
+        let saved = keep().unwrap().unwrap();
         let content =
             |file: &Path| fs::read_to_string(saved.join(file.strip_prefix("/").unwrap())).ok();
         assert_eq!(content(&kept), None);

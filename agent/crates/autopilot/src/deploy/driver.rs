@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::admission::{Admission, Candidate, Response, admit, check_version};
+use super::by_hand::UNCOMPARED_DIRECTORY;
 use super::{DeployError, Deployments, TABLE, history};
 use crate::CALL_TIMEOUT;
 use crate::rollout::driver::Driver;
@@ -208,7 +209,7 @@ impl Deployments {
             )
         });
         let unchecked = admission.unchecked.iter().map(|node| {
-            format!("warning: the last deployment has left no fingerprint on {node}, so changes by hand cannot be found there")
+            format!("{node} has no fingerprint of an earlier deployment, so it saves all code and settings files that the update overwrites, in DATA_DIR/{UNCOMPARED_DIRECTORY}")
         });
         let step = |text| DeploymentStep {
             at: rfc3339(now),

@@ -91,7 +91,7 @@ impl Deployments {
             fitness.problem = self.check_scripts().await.err();
             match self.by_hand.look(Duration::ZERO).await {
                 Ok(Some(changed)) => fitness.changed_by_hand = changed,
-                Ok(None) => fitness.lacks_fingerprint = fitness.installed.is_some(),
+                Ok(None) => fitness.lacks_fingerprint = self.deploys_tags().is_none(),
                 Err(error) => {
                     let cause = format!("cannot look for changes by hand: {error}");
                     fitness.problem.get_or_insert(cause);

@@ -77,7 +77,7 @@ pub(crate) struct Fitness {
     pub(crate) problem: Option<String>,
     /// Some of the code that has changed since its last deployment.
     pub(crate) changed_by_hand: Vec<PathBuf>,
-    /// Its last deployment has left no fingerprint, as those of earlier releases of the agent have not.
+    /// It has no fingerprint by which to find changes by hand, as before its first deployment.
     pub(crate) lacks_fingerprint: bool,
 }
 

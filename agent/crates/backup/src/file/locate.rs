@@ -8,7 +8,7 @@ use basic_sync::backup::BackupKey;
 
 use super::{ArchiveError, Source, Survey, key};
 use crate::storage::{self, Location, Parts, Repository, StoredFile};
-use crate::{Console, Error, unusable};
+use crate::{Console, Error, generated_key, unusable};
 
 /// A backup file, and its key.
 pub struct Located {
@@ -43,7 +43,10 @@ impl Access {
     /// Downloads `given` if it is `s3://BUCKET/PREFIX`, which means the newest backup, or that with `/backups/NAME`.
     pub async fn locate(self, given: &Path, output: &mut dyn Console) -> Result<Located, Error> {
         let Some(text) = given.to_str().filter(|text| text.starts_with("s3://")) else {
-            let key = self.key_file.as_deref().map(key::read).transpose()?;
+            let generated =
+                || generated_key::find(&self.sources).filter(|_| Source::needs_key(given));
+            let key_file = self.key_file.clone().or_else(generated);
+            let key = key_file.as_deref().map(key::read).transpose()?;
             return Ok(Located {
                 file: given.to_owned().into(),
                 key,

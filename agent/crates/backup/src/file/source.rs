@@ -5,7 +5,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use basic_os::paths;
-use basic_sync::backup::{BackupKey, Piece, Reader};
+use basic_sync::backup::{BackupError, BackupKey, Piece, Reader};
 
 use super::ArchiveError;
 use super::survey::Survey;
@@ -42,6 +42,18 @@ impl Source {
             reader: Reader::new(key.cloned()),
             buffer: vec![0; READ_BYTES],
         })
+    }
+
+    /// Whether the file is an encrypted backup.
+    pub(crate) fn needs_key(path: &Path) -> bool {
+        let first = Self::open(path, None).and_then(|mut source| source.next_piece());
+        matches!(
+            first,
+            Err(ArchiveError::Unsound {
+                fault: BackupError::KeyNeeded,
+                ..
+            })
+        )
     }
 
     /// The file's length in bytes.
@@ -88,7 +100,7 @@ impl Source {
         Ok(survey)
     }
 
-    fn unsound(&self, fault: basic_sync::backup::BackupError) -> ArchiveError {
+    fn unsound(&self, fault: BackupError) -> ArchiveError {
         ArchiveError::Unsound {
             path: self.path.clone(),
             fault,

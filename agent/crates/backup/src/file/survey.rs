@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use basic_agent_api_types::restore::BackupNotes;
 use basic_agent_config::Printable;
 use basic_agent_control::keys::data::DATA_KEYS;
+use basic_sql::{Omission, OmissionKind};
 use basic_sync::backup::{Item, Manifest, Piece, Totals};
 
 use crate::Console;
@@ -80,6 +81,14 @@ impl Survey {
                 }
             }
         }
+    }
+
+    /// Whether the backup lacks only what the settings or the engine exclude from every backup.
+    pub fn is_complete(&self) -> bool {
+        let omissions = Omission::of_stored(self.notes.omissions.as_deref(), &self.notes.omitted);
+        omissions
+            .iter()
+            .all(|omission| omission.kind == OmissionKind::Inherent)
     }
 
     /// Prints what the backup lacks.

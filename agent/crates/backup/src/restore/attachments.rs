@@ -47,6 +47,8 @@ pub struct Report {
     pub omitted: Vec<String>,
     /// An empty database could not be filled.
     pub has_failed: bool,
+    /// A part of the backup is among `omitted`, and the operator has not chosen that.
+    pub has_skipped: bool,
 }
 
 /// The route of an `action` on `[database]`, or on the named further server.
@@ -241,7 +243,9 @@ impl Report {
     }
 
     fn note_outcome(&mut self, restored: &mut basic_sql::Restored, output: &mut dyn Console) {
-        restored.saved.iter().for_each(|path| saved(path, output));
+        for path in restored.saved.iter().chain(&restored.also_saved) {
+            saved(path, output);
+        }
         if !restored.accounts.is_empty() {
             let names = restored.accounts.join(", ");
             output.remark(&format!(
@@ -249,6 +253,7 @@ impl Report {
                 Printable::plain(&names)
             ));
         }
+        self.has_skipped |= restored.is_incomplete;
         self.omitted.append(&mut restored.omitted);
     }
 
@@ -281,8 +286,13 @@ impl Report {
         self.redis = Some(redis);
     }
 
-    /// Whether every part has succeeded.
+    /// Whether the restore has done all that it was asked to.
     pub fn is_complete(&self) -> bool {
+        self.has_succeeded() && !self.has_skipped
+    }
+
+    /// Whether every part that was attempted has succeeded. A recovery that went by more would be undone as a whole.
+    pub(super) fn has_succeeded(&self) -> bool {
         !self.has_failed && self.files.as_ref().is_none_or(|files| files.failed == 0)
     }
 }

@@ -235,7 +235,15 @@ impl<'a> Cluster<'a> {
             ));
             let omitted = state.replay.dump(&path).await.map_err(unusable)?;
             let dump = File::open(path).map_err(no_space)?;
+            let inexact = state.replay.inexact_tables().await.map_err(unusable)?;
             let mut restored = self.uploads.database(name, dump).await?;
+            if !inexact.is_empty() {
+                restored.is_incomplete = true;
+                restored.omitted.push(format!(
+                    "the exact FLOAT values and the history of {}, which a dump lacks",
+                    inexact.join(", ")
+                ));
+            }
             restored.omitted.extend(omitted.iter().cloned());
             state.omitted.extend(omitted);
             return Ok(restored);

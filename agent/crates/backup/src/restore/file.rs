@@ -1,8 +1,9 @@
 //! Restores a backup file into a running cluster.
 //!
-//! By default the agent merges the backup as if a peer had sent it: lost data returns with its original versions,
+//! With `--merge`, the agent merges the backup as if a peer had sent it: lost data returns with its original versions,
 //! and newer writes and deletions are kept. With `--as-new`, the backup overwrites the current data
-//! ([`super::rollback`]). `--all` merges too, but only into a new cluster, and with the whole database.
+//! ([`super::rollback`]). `--all` merges too, but only into a new cluster, and with the whole database. Without a mode,
+//! the restore is a merge that is refused if it could skip a part of the backup.
 //!
 //! Every mode verifies the whole file before sending anything. The database goes first, because it is the part that
 //! the agent may refuse.
@@ -18,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::attachments::{Attachments, Report};
-use super::preflight::Receiver;
+use super::preflight::{Receiver, Unfit, check_collections};
 use super::progress::Progress;
 use super::rollback::{self, Done};
 use crate::file::{ArchiveError, Located, Survey};
@@ -57,12 +58,23 @@ const ONLY_MERGED: [(&str, &str); 2] = [
 /// A backup file, the agent that receives it, and the flags of `restore`.
 pub struct FileRestore<'a> {
     pub file: &'a Located,
-    pub all: bool,
+    pub mode: Mode,
     pub force: bool,
-    pub as_new: bool,
-    pub delete_newer: bool,
     pub words: &'a Attribution,
     pub client: &'a Client,
+}
+
+/// What becomes of the data that the cluster already has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// The operator has not chosen, so there must be none in the way.
+    Unnamed,
+    /// It stays, and the parts of the backup that it is in the way of are skipped.
+    Merge,
+    /// It is overwritten.
+    AsNew { delete_newer: bool },
+    /// There must be none, unless the restore is forced.
+    All,
 }
 
 /// What the backup held, and what the restore did with it.
@@ -79,9 +91,20 @@ pub enum Documents {
     RolledBack(Done),
 }
 
+impl Mode {
+    fn overwrites(self) -> bool {
+        matches!(self, Self::AsNew { .. } | Self::All)
+    }
+
+    fn deletes_newer(self) -> bool {
+        self == Self::AsNew { delete_newer: true }
+    }
+}
+
 impl FileRestore<'_> {
     pub async fn run(&self, output: &mut dyn Console) -> Result<Outcome, Error> {
-        let (survey, unpacked) = if self.as_new {
+        let as_new = matches!(self.mode, Mode::AsNew { .. });
+        let (survey, unpacked) = if as_new {
             let (survey, unpacked) = rollback::unpack(self.file.open()?, output)?;
             (survey, Some(unpacked))
         } else {
@@ -95,11 +118,14 @@ impl FileRestore<'_> {
         };
         let mut report = Report::default();
         let mut progress = Progress::UNTRACKED;
-        if self.all || survey.database || survey.directories || survey.redis {
+        if self.mode == Mode::Unnamed {
+            check_collections(&survey, self.client).await?;
+        }
+        if self.mode == Mode::All || survey.database || survey.directories || survey.redis {
             (report, progress) = self.restore_app(&survey, &attachments, output).await?;
         }
-        let skipped = NEVER_RESTORED.iter().filter(|_| self.all || self.as_new);
-        let skipped = skipped.chain(ONLY_MERGED.iter().filter(|_| self.as_new));
+        let skipped = NEVER_RESTORED.iter().filter(|_| self.mode.overwrites());
+        let skipped = skipped.chain(ONLY_MERGED.iter().filter(|_| as_new));
         let skipped = skipped.filter(|(name, _)| survey.collections.contains_key(*name));
         (report.omitted).extend(skipped.map(|(_, what)| (*what).to_owned()));
         survey.print_omitted(output);
@@ -107,7 +133,7 @@ impl FileRestore<'_> {
             let done = rollback::execute(
                 &unpacked,
                 &survey.manifest,
-                self.delete_newer,
+                self.mode.deletes_newer(),
                 self.words,
                 self.client,
                 output,
@@ -135,21 +161,29 @@ impl FileRestore<'_> {
     ) -> Result<(Report, Progress<'_>), Error> {
         let receiver = Receiver::read(attachments.client).await?;
         let mut report = Report::default();
+        let all = self.mode == Mode::All;
+        let overwrites = self.mode.overwrites();
         if !self.force {
             receiver.check_directories(survey)?;
         }
-        if (self.all || self.as_new) && !self.force {
-            receiver.check_databases(survey)?;
+        if self.mode == Mode::Unnamed {
+            receiver.check_merge(survey)?;
         }
-        if self.all && !self.force {
+        if overwrites && !self.force {
+            receiver.check_stores(survey)?;
+        }
+        if all && !self.force {
             receiver.check_new(survey, attachments.client).await?;
         }
         if receiver.lacks_secret(survey) {
             let what = "the content of secret files, which needs the old cluster's secret";
             report.omitted.push(what.to_owned());
         }
-        let overwrites = self.all || self.as_new;
-        let deletes = self.delete_newer || (self.all && self.force);
+        // Here `--force` may only have been meant to replace the cluster's data.
+        report.has_skipped = all
+            && (receiver.check_directories(survey).is_err()
+                || receiver.check_stores(survey).is_err());
+        let deletes = self.mode.deletes_newer() || (all && self.force);
         // A merge replaces nothing.
         let progress = if overwrites {
             let source = format!(
@@ -165,9 +199,40 @@ impl FileRestore<'_> {
         } else {
             Progress::UNTRACKED
         };
+        let mut further = Vec::new();
+        for (index, name) in survey.notes.databases.iter().enumerate() {
+            if !receiver.databases.contains(name) {
+                report
+                    .omitted
+                    .push(format!("the database {name}: this node has none"));
+            } else if overwrites {
+                further.push((index, name));
+            } else {
+                report.omitted.push(format!(
+                    "the database {name}: its rows are not merged; --as-new restores them"
+                ));
+            }
+        }
+        // An exact copy makes this node the writer. It then takes the further servers' roles too, which would interrupt
+        // their restore. So they go first, unless the agent may refuse the database for its data.
+        for (index, name) in further.extract_if(.., |_| deletes) {
+            let mut restored = attachments
+                .further_database(index, name, all, deletes)
+                .await;
+            if report.databases.is_empty() {
+                restored = progress.first(restored).await;
+            }
+            report.note_further(name, restored?, output);
+        }
         if survey.database && overwrites {
-            let restored = attachments.database(self.all, deletes).await;
-            report.note_database(progress.first(restored).await?, output);
+            let mut restored = attachments.database(all, deletes).await;
+            if report.databases.is_empty() {
+                restored = progress.first(restored).await;
+            } else if restored.is_err() {
+                // The error's own advice knows only the main server.
+                output.remark("The further database servers have already been restored, whatever the next message says. Repeat the restore.");
+            }
+            report.note_database(restored?, output);
         } else if survey.database {
             // A merge fills an empty database, and does not fail for any other.
             let restored = match &receiver.status.database {
@@ -176,27 +241,20 @@ impl FileRestore<'_> {
                     report.has_failed = restored.as_ref().is_err_and(|it| !is_refusal(it));
                     restored.map_err(|error| error.to_string())
                 }
-                Some(_) => Err("its rows are not merged; --as-new restores them".to_owned()),
+                Some(_) => Err("it has tables, and rows are not merged".to_owned()),
                 None => Err("this node has none".to_owned()),
             };
             match restored {
                 Ok(restored) => report.note_database(restored, output),
+                Err(cause) if self.mode == Mode::Unnamed && !report.has_failed => {
+                    return Err(Unfit::skipping(format!("the database: {cause}")).into());
+                }
                 Err(cause) => report.omitted.push(format!("the database: {cause}")),
             }
         }
-        for (index, name) in survey.notes.databases.iter().enumerate() {
-            if !receiver.databases.contains(name) {
-                report
-                    .omitted
-                    .push(format!("the database {name}: this node has none"));
-            } else if overwrites {
-                let restored = attachments.further_database(index, name, self.all, deletes);
-                report.note_further(name, restored.await?, output);
-            } else {
-                report.omitted.push(format!(
-                    "the database {name}: its rows are not merged; --as-new restores them"
-                ));
-            }
+        for (index, name) in further {
+            let restored = attachments.further_database(index, name, all, deletes);
+            report.note_further(name, restored.await?, output);
         }
         // A database that stays as it is may no longer fit the others.
         let lacking = receiver
@@ -212,13 +270,16 @@ impl FileRestore<'_> {
         } else if survey.redis && !receiver.has_redis {
             (report.omitted).push("the data in Redis: this node has no [redis]".to_owned());
         } else if survey.redis {
-            report.note_redis(attachments.redis(self.all, deletes).await?, output);
+            report.note_redis(attachments.redis(all, deletes).await?, output);
         }
         if survey.directories && receiver.directories.is_empty() {
             (report.omitted).push("the files: this node has no directories".to_owned());
         } else if survey.directories {
-            report.note_files(attachments.files(overwrites).await?, output);
-            if self.delete_newer {
+            let files = attachments.files(overwrites).await?;
+            // An empty directory may remember that its files were deleted, which no check shows beforehand.
+            report.has_skipped |= self.mode == Mode::Unnamed && files.superseded > 0;
+            report.note_files(files, output);
+            if self.mode.deletes_newer() {
                 output.remark("--delete-newer does not delete files in directories");
             }
         }

@@ -23,7 +23,7 @@ mod source;
 pub use attachments::Report;
 pub use cluster::Cluster;
 pub(crate) use directory::require_space;
-pub use file::{Documents, FileRestore, Outcome};
+pub use file::{Documents, FileRestore, Mode, Outcome};
 pub use moment::{PointInTime, Reached, Target};
 pub use new_node::Remainder;
 pub(crate) use new_node::begin_replay;

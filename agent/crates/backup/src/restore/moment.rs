@@ -71,6 +71,9 @@ impl PointInTime {
                 )
             })?,
         };
+        if offsite.key_file.is_none() {
+            offsite.key_file = crate::generated_key::find(sources);
+        }
         let storage = Storage::open(&location, &offsite).map_err(unusable)?;
         let wanted = time;
         let time = match time {
@@ -131,7 +134,7 @@ impl PointInTime {
             );
             further.insert(name.to_owned(), reading.await?);
         }
-        let report = match target {
+        let mut report = match target {
             Target::Cluster(cluster) => {
                 if self.settings.database.url().is_some() {
                     state.require_database()?;
@@ -145,6 +148,8 @@ impl PointInTime {
                 Report::default()
             }
         };
+        let is_named = |name: &String| self.settings.databases.contains_key(name);
+        report.has_skipped |= !skipped.keys().all(is_named);
         state
             .omitted
             .extend(further.into_values().flat_map(|own| own.omitted));

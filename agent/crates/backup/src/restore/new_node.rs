@@ -18,7 +18,7 @@ use super::attachments::{Report, Uploads};
 use super::directory::require_space;
 use super::moment::explain;
 use super::source::{Failure, State};
-use super::{FileRestore, Recovery};
+use super::{FileRestore, Mode, Recovery};
 use crate::continuous::Storage;
 use crate::file::{Located, key};
 use crate::storage::Parts;
@@ -235,10 +235,8 @@ async fn restore_file(
 ) -> Result<(), Error> {
     let restore = FileRestore {
         file,
-        all,
+        mode: if all { Mode::All } else { Mode::Merge },
         force: all,
-        as_new: false,
-        delete_newer: false,
         words: &Attribution::default(),
         client,
     };
@@ -256,7 +254,7 @@ fn require_complete(report: &Report, output: &mut dyn Console) -> Result<(), Err
     for what in &report.omitted {
         output.remark(&format!("not restored: {}", Printable::plain(what)));
     }
-    if report.is_complete() {
+    if report.has_succeeded() {
         Ok(())
     } else {
         Err(Error::Failed(

@@ -17,6 +17,16 @@ pub(super) struct Unfit {
     next: &'static str,
 }
 
+impl Unfit {
+    /// The refusal of a restore without a mode.
+    pub(super) fn skipping(what: impl std::fmt::Display) -> Self {
+        Self {
+            cause: format!("a restore without a mode would skip {what}"),
+            next: "--as-new --delete-newer rolls the cluster back to the backup, --all fills a new cluster, and --merge keeps the cluster's data and skips that part",
+        }
+    }
+}
+
 impl From<Unfit> for Error {
     fn from(unfit: Unfit) -> Self {
         Self::Failed(Box::new(unfit))
@@ -59,8 +69,34 @@ impl Receiver {
         })
     }
 
-    /// Fails if the backup has a further database that this node lacks.
-    pub(super) fn check_databases(&self, survey: &Survey) -> Result<(), Unfit> {
+    /// Fails if a merge would skip a further database, Redis or files. The agent checks the database.
+    pub(super) fn check_merge(&self, survey: &Survey) -> Result<(), Unfit> {
+        let mut directories = self.directories.iter();
+        let used = directories.find(|own| {
+            // A backup of an earlier release may not name its directories.
+            let names = &survey.notes.directories;
+            survey.directories && own.files > 0 && (names.is_empty() || names.contains(&own.name))
+        });
+        let what = if let Some(name) = survey.notes.databases.first() {
+            format!("the database {name:?}, whose rows are not merged")
+        } else if survey.redis {
+            "the data in Redis, which is not merged".to_owned()
+        } else if let Some(DirectoryStatus { name, .. }) = used {
+            format!("any file of the directory {name:?} that was changed or deleted since")
+        } else {
+            return Ok(());
+        };
+        Err(Unfit::skipping(what))
+    }
+
+    /// Fails if the backup has Redis or a further database, and this node lacks that.
+    pub(super) fn check_stores(&self, survey: &Survey) -> Result<(), Unfit> {
+        if survey.redis && !self.has_redis {
+            return Err(Unfit {
+                cause: "the backup has the data of Redis, and this node has no [redis]".to_owned(),
+                next: "add that table, or skip the data with --force; with --all, that also replaces any data that the cluster has",
+            });
+        }
         match survey
             .notes
             .databases
@@ -122,5 +158,18 @@ impl Receiver {
         } else {
             Ok(())
         }
+    }
+}
+
+/// Fails if the cluster has written to one of the app's collections in the backup. A merge would keep those writes.
+pub(super) async fn check_collections(survey: &Survey, client: &Client) -> Result<(), Error> {
+    let collections: Collections = client.get(Target::new("/v1/data")).await?.json()?;
+    let mut names = collections.items.iter().map(|collection| &collection.name);
+    match names.find(|name| !name.starts_with("agent.") && survey.collections.contains_key(*name)) {
+        Some(name) => Err(Unfit::skipping(format!(
+            "any document of the collection {name:?} that was changed or deleted since"
+        ))
+        .into()),
+        None => Ok(()),
     }
 }

@@ -442,6 +442,12 @@ impl Recovery {
         let mut settings = parse(&choices)?;
         let access = RecoveryKey::of(&self.offsite)?;
         let backup = &mut settings["backup"];
+        // The lost cluster had generated its key. The new node gets a copy, as of a file that the settings name.
+        if backup.get("key_file").is_none() {
+            let path = self.key_file().with_file_name("backup.key");
+            backup["key_file"] = value(path.display().to_string());
+            choices.files.insert(path.display().to_string(), access.key);
+        }
         if let (Location::Bucket(url), Some(backup)) = (&self.location, backup.as_table_mut()) {
             backup.remove("endpoint");
             backup.extend(access.endpoint.map(|it| ("endpoint", value(it))));

@@ -36,7 +36,11 @@ pub struct RecoveryKey {
 
 impl RecoveryKey {
     pub fn of(config: &OffsiteConfig) -> Result<Self, Error> {
-        let unset = || unusable("[backup] key_file is not set; set it, or pass --config");
+        let unset = || {
+            unusable(
+                "[backup] key_file is not set, and this account finds no generated key; start an agent with [backup] dir, or use sudo or --config",
+            )
+        };
         let path = config.key_file.as_ref().ok_or_else(unset)?;
         let read = |path: &PathBuf| text::read(path).map_err(|it| unreadable(path, it));
         Ok(Self {
@@ -113,7 +117,7 @@ impl RecoveryKey {
     }
 
     /// An editor or a password manager may have wrapped the line.
-    fn decode(text: &str) -> Option<Self> {
+    pub(crate) fn decode(text: &str) -> Option<Self> {
         let unmarked = text.trim_start_matches('\u{feff}').trim();
         let Some(encoded) = unmarked.strip_prefix(PREFIX) else {
             return Some(Self {

@@ -62,7 +62,11 @@ impl Contents {
         files: Option<Archive>,
         is_witness: bool,
     ) -> Self {
-        let witness = "the app's database and files, which a witness does not have";
+        let witness = Omission {
+            kind: OmissionKind::Failed,
+            what: "the app's database and files, which a witness does not have".to_owned(),
+            cause: None,
+        };
 
         Self {
             needs_notes: is_witness || database.is_some() || files.is_some(),
@@ -72,7 +76,7 @@ impl Contents {
             files,
             redis: None,
             notes: BackupNotes::default(),
-            omissions: Vec::from_iter(is_witness.then(|| Omission::inherent(witness))),
+            omissions: Vec::from_iter(is_witness.then_some(witness)),
         }
     }
 

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
 use super::Contents;
+use crate::file::Source;
 use crate::storage::{MARKER_FILE, backup_name, misdated, note_misdated, time_of};
 
 /// This file is in the data directory.
@@ -83,6 +84,13 @@ impl Local {
             kept
         };
         self.files().into_iter().map(describe).collect()
+    }
+
+    /// Whether there is a key, and the newest backup was taken without one.
+    pub(super) fn lacks_encrypted(&self) -> bool {
+        let newest = self.files().into_iter().next();
+        self.config.key_file.is_some()
+            && newest.is_some_and(|file| !Source::needs_key(&self.directory.join(file.name)))
     }
 
     /// `begun` gets the backup's date.

@@ -41,6 +41,7 @@ use local::Local;
 use remote::Remote;
 
 use crate::continuous::Continuous;
+use crate::generated_key;
 use crate::place::{OWNER_INTERVAL, Place};
 use crate::series::Series;
 use crate::service::Node;
@@ -403,6 +404,8 @@ impl Backups {
                 .newest()
                 .map(|taken| Timestamp::now().duration_since(taken));
             let age = age.and_then(|age| Duration::try_from(age).ok());
+            // A recovery needs an encrypted backup, because only that has the settings.
+            let age = age.filter(|_| !local.lacks_encrypted());
             delay = age.map_or(delay, |age| interval.saturating_sub(age));
             backoff_max = interval;
         }
@@ -533,7 +536,7 @@ impl Backups {
     }
 }
 
-async fn wait_active(cluster: &Cluster) {
+pub(crate) async fn wait_active(cluster: &Cluster) {
     while cluster.metadata().announced != AnnouncedState::Active {
         sleep(Duration::from_secs(1)).await;
     }
@@ -590,7 +593,12 @@ impl Monitored for Backups {
             .get()
             .into_iter()
             .flat_map(|it| it.findings());
+        let key = self.config.key_file.as_ref().zip(self.records.as_ref());
+        let unsaved = key
+            .filter(|_| !history.files.is_empty())
+            .and_then(|(file, records)| generated_key::finding(file, records));
         failed
+            .chain(unsaved.map(|finding| finding.about(&self.about.node)))
             .chain(incomplete)
             .chain(unpruned)
             .chain(continuous)

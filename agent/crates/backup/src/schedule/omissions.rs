@@ -22,16 +22,10 @@ impl Backups {
             );
         }
         let dismissed = self.settings.get().map(|it| it.borrow().settings().dismiss);
-        let is_continuous = self.continuous.get().is_some();
-        let lost = lost(newest, is_continuous, &dismissed.unwrap_or_default());
-        let first = lost.first()?;
-        let remedy = if first.kind == OmissionKind::OtherDatabase {
-            "take a continuous backup, which holds the whole server"
-        } else {
-            "remove the cause"
-        };
-        let entry = &first.what;
-        let next = format!("{remedy}. If that is not needed, add {entry:?} to [app] dismiss");
+        let lost = lost(newest, &dismissed.unwrap_or_default());
+        let entry = &lost.first()?.what;
+        let next =
+            format!("remove the cause. If that is not needed, add {entry:?} to [app] dismiss");
         let finding = warning("the backups omit some of the app's data");
         Some(
             finding
@@ -42,15 +36,10 @@ impl Backups {
 }
 
 /// The omissions that the operator can remove, and has not dismissed.
-fn lost(omitted: &[Omission], is_continuous: bool, dismissed: &[String]) -> Vec<Omission> {
-    let is_lost = |it: &&Omission| match it.kind {
-        OmissionKind::Failed => true,
-        OmissionKind::OtherDatabase => !is_continuous,
-        OmissionKind::Inherent => false,
-    };
+fn lost(omitted: &[Omission], dismissed: &[String]) -> Vec<Omission> {
     omitted
         .iter()
-        .filter(is_lost)
+        .filter(|it| it.kind == OmissionKind::Failed)
         .filter(|it| !dismissed.contains(&it.what))
         .cloned()
         .collect()
@@ -63,14 +52,13 @@ mod tests {
     #[test]
     fn only_what_the_operator_can_remove_is_lost() {
         let omitted = [
-            Omission::other_database("queue"),
+            Omission::failed("the database queue", "permission denied"),
             Omission::failed("the rows of table log", "pg_dump is not installed"),
             Omission::inherent("the history of the system-versioned prices"),
             Omission::inherent("files that match [app] ignore: *.log"),
         ];
-        assert_eq!(lost(&omitted, false, &[]), omitted[..2]);
-        assert_eq!(lost(&omitted, true, &[]), omitted[1..2]);
+        assert_eq!(lost(&omitted, &[]), omitted[..2]);
         let dismissed = ["the rows of table log".to_owned()];
-        assert_eq!(lost(&omitted, false, &dismissed), omitted[..1]);
+        assert_eq!(lost(&omitted, &dismissed), omitted[..1]);
     }
 }

@@ -22,11 +22,17 @@ const FOLDER: &str = "continuous";
 pub(super) struct Directory {
     path: PathBuf,
     pub(super) keys: Option<Keys>,
+    /// Objects without a key are read. A key that the operator has set must authenticate all of them.
+    reads_unencrypted: bool,
 }
 
 impl Directory {
     pub(super) fn open(path: PathBuf, secret: Option<&str>) -> Result<Self> {
-        let mut this = Self { path, keys: None };
+        let mut this = Self {
+            path,
+            keys: None,
+            reads_unencrypted: secret.is_none_or(crate::generated_key::is_generated),
+        };
         if let Some(given) = secret.map(Cipher::new) {
             let envelope = match this.read(&given.envelope_name()) {
                 Err(Error::Missing(_)) => None,
@@ -103,8 +109,11 @@ impl Directory {
     pub(super) fn get(&self, name: String) -> Result<Vec<u8>> {
         let object = self.read(&name)?;
         match (&self.keys, object.split_first_chunk::<33>()) {
-            (None, Some(([0, hash @ ..], content))) if checksum(&name, content) == *hash => {
-                Ok(content.to_vec())
+            (_, Some(([0, hash @ ..], content))) if self.reads_unencrypted => {
+                let is_intact = checksum(&name, content) == *hash;
+                is_intact
+                    .then(|| content.to_vec())
+                    .ok_or(Error::Corrupt(name))
             }
             (None, Some(([1, ..], _))) => Err(Error::Unset("key_file")),
             (None, _) => Err(Error::Corrupt(name)),

@@ -142,11 +142,15 @@ impl Take {
         match (&self.output, self.format.json) {
             (Some(path), _) if path.as_os_str() == "-" => {
                 output.remark(render::line(&survey, &name));
-                Ok(())
             }
-            (_, true) => output.document(render::json(&survey, &name).as_bytes()),
-            (_, false) => output.text(&format!("{}\n", render::line(&survey, &name))),
+            (_, true) => output.document(render::json(&survey, &name).as_bytes())?,
+            (_, false) => output.text(&format!("{}\n", render::line(&survey, &name)))?,
         }
+        // The file stays, because the rest of the data may be urgently needed.
+        if !survey.is_complete() {
+            return Err(CliError::Attention);
+        }
+        Ok(())
     }
 
     /// Checks that the collections exist, because a mistyped name would give an empty backup.

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use basic_agent_backup::continuous::Location;
+use basic_agent_backup::generated_key::note_printed;
 use basic_agent_backup::restore::{Purpose, Recovery, RecoveryKey};
 use basic_agent_config::{Environment, FlagValue};
 use clap::Args;
 
 use super::at::At;
-use super::storage::sources;
+use super::storage::{offsite, sources};
 use crate::CliError;
 use crate::output::Output;
 
@@ -54,7 +55,7 @@ impl PrintKey {
         output: &mut Output,
     ) -> Result<(), CliError> {
         let sources = sources(self.config, environment);
-        let config = sources.offsite()?;
+        let config = offsite(&sources)?;
         let key = RecoveryKey::of(&config)?;
         let bucket = config.url.clone().map(Location::Bucket);
         let is_proven = match bucket.or(sources.backup_dir().map(Location::Directory)) {
@@ -64,7 +65,13 @@ impl PrintKey {
         if !is_proven {
             output.remark("there is no backup yet with which to test this key");
         }
-        print_key(&key, output)
+        print_key(&key, output)?;
+        if let Some(Err(error)) = config.key_file.as_deref().map(note_printed) {
+            output.remark(format_args!(
+                "`status` will go on asking for this key to be saved: {error}"
+            ));
+        }
+        Ok(())
     }
 }
 

@@ -135,14 +135,6 @@ pub(super) fn print_merge(
         left_out,
         ..
     } = response.json()?;
-    if survey.database && report.database.is_none() {
-        let why = if report.has_failed {
-            "the cause follows"
-        } else {
-            "a merge leaves it as it is. To replace it with the backup's, use `restore --as-new --delete-newer`, or on new hosts `restore --all`"
-        };
-        output.text(&format!("THE DATABASE WAS NOT RESTORED: {why}\n"))?;
-    }
     let text = format!(
         "{}: {writes} writes: {taken_in} restored, {known} already applied, {superseded} superseded by newer writes\n",
         Printable::plain(&file.to_string_lossy())
@@ -186,6 +178,9 @@ pub(super) fn print_report(
             if let Some(database) = &report.database {
                 body["tables"] = json!(database.tables.len());
                 body["saved"] = json!(database.saved);
+                if !database.also_saved.is_empty() {
+                    body["also_saved"] = json!(database.also_saved);
+                }
             }
             if !report.databases.is_empty() {
                 body["databases"] = json!(report.databases);

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_api_types::Attribution;
 use basic_agent_api_types::restore::RestoreProgress;
-use basic_agent_backup::restore::{Cluster, Documents, FileRestore, PointInTime, Report, Target};
+use basic_agent_backup::restore::{
+    Cluster, Documents, FileRestore, Mode, PointInTime, Report, Target,
+};
 use basic_agent_backup::unusable;
 use basic_agent_config::{Environment, Printable};
 use clap::Args;
@@ -45,18 +47,19 @@ pub(crate) struct Restore {
     /// app's back, from a dump.
     #[arg(long, requires = "at", conflicts_with_all = ["to", "all", "merge", "as_new", "delete_newer"])]
     whole_server: bool,
-    /// The key file that the backup was encrypted with.
+    /// The file with the backup's key, or with the recovery key [default: the key that the agent has generated]
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
     /// Recover on new hosts: restore the whole database, the files, the configuration and the documents. Refuses a
     /// cluster that already has data.
     #[arg(long, conflicts_with_all = ["merge", "as_new", "delete_newer"])]
     all: bool,
-    /// Go on although the cluster lacks a directory of the backup or, with --all, has data or another secret. Its
-    /// database and files are saved before they are replaced.
+    /// Go on although the cluster lacks a directory or a store of the backup or, with --all, has data or another secret.
+    /// Its database and files are saved before they are replaced.
     #[arg(long)]
     force: bool,
-    /// Merge: restore missing data without overwriting newer data (the default). A database that has tables is not restored.
+    /// Merge: restore missing data without overwriting newer data, and skip Redis and a database that has data. Without
+    /// --merge, --as-new or --all, the command refuses if it could skip a part of the backup.
     #[arg(long, conflicts_with = "as_new")]
     merge: bool,
     /// Roll back: overwrite every document, database row and file with its version in the backup. Data deleted since the
@@ -142,10 +145,8 @@ impl Restore {
         let file = access.locate(path, output).await?;
         let restore = FileRestore {
             file: &file,
-            all: self.all,
+            mode: self.mode(),
             force: self.force,
-            as_new: self.as_new,
-            delete_newer: self.delete_newer,
             words: &self.words(),
             client,
         };
@@ -224,6 +225,20 @@ impl Restore {
         }
         render::print_report(&reached.report, summary, output)?;
         Ok(reached.report)
+    }
+
+    fn mode(&self) -> Mode {
+        if self.all {
+            Mode::All
+        } else if self.as_new {
+            Mode::AsNew {
+                delete_newer: self.delete_newer,
+            }
+        } else if self.merge {
+            Mode::Merge
+        } else {
+            Mode::Unnamed
+        }
     }
 
     fn words(&self) -> Attribution {

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use basic_agent_api_types::autopilot::BackupReport;
 use basic_agent_backup::continuous::{Location, Storage};
 use basic_agent_backup::file::{Access, url};
-use basic_agent_backup::unusable;
-use basic_agent_config::{Environment, Sources, StorageUrl};
+use basic_agent_backup::{generated_key, unusable};
+use basic_agent_config::{Environment, OffsiteConfig, Sources, StorageUrl};
 use clap::Args;
 
 use crate::autopilot::{Show, backups};
@@ -76,7 +76,7 @@ impl Release {
         environment: &Environment,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        let config = sources(self.config, environment).offsite()?;
+        let config = offsite(&sources(self.config, environment))?;
         let storage = Storage::open(&self.url, &config).map_err(unusable)?;
         block_on(async {
             let was_owned = storage.release().await.map_err(unusable)?;
@@ -100,6 +100,13 @@ pub(super) fn sources(config: Option<PathBuf>, environment: &Environment) -> Sou
         environment: environment.clone(),
         flags: Vec::new(),
     }
+}
+
+/// `[backup]`, with the generated key if it names none.
+pub(super) fn offsite(sources: &Sources) -> Result<OffsiteConfig, CliError> {
+    let mut config = sources.offsite()?;
+    config.key_file = config.key_file.or_else(|| generated_key::find(sources));
+    Ok(config)
 }
 
 pub(super) fn access(

@@ -41,7 +41,7 @@ pub(super) struct Configure {
     /// host's sites of the web server. Run it on the writer, also after a change of those sites. With the other mode
     /// than the cluster's, it moves the cluster to that one.
     #[arg(value_name = "MODE", value_parser = crate::init::public_mode())]
-    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "proxy")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "passthrough")]
     #[arg(long, conflicts_with_all = ["set", "add", "unset", "copy", "local"])]
     public: Option<Mode>,
     /// Turn the mirror on, and give all hosts this host's code and settings. Run it on the host whose files are right.
@@ -63,7 +63,7 @@ pub(super) struct Configure {
 }
 
 impl Configure {
-    /// `configure --public`, for another command that needs ports 80 and 443.
+    /// `configure --public=proxy`, for another command that needs ports 80 and 443.
     pub(super) fn public(credentials: CredentialArgs) -> Self {
         Self {
             public: Some(Mode::Proxy),

@@ -4,7 +4,7 @@ use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 
 use crate::CliError;
-use crate::client::Target;
+use crate::client::{Client, Target};
 use crate::output::Output;
 
 /// A document's collection and key.
@@ -26,10 +26,28 @@ impl DocumentArgs {
     }
 }
 
+/// Read options.
+#[derive(Debug, Args)]
+pub(crate) struct ReadArgs {
+    /// Read this node's copy as it is, without first waiting for the writes that the other nodes have.
+    #[arg(long)]
+    local: bool,
+}
+
+impl ReadArgs {
+    pub(crate) fn client(&self, client: &Client) -> Client {
+        if self.local {
+            client.clone()
+        } else {
+            client.reading_latest()
+        }
+    }
+}
+
 /// Write options.
 #[derive(Debug, Args)]
 pub(super) struct WriteArgs {
-    /// Number of peers that must have the write on disk, or all; local (the default) waits for none.
+    /// Number of peers that must have the write on disk, or all; local waits for none. By default one, if the cluster has another member.
     #[arg(long, value_name = "N|all|local")]
     acks: Option<String>,
     /// How long to wait for acknowledgements, such as 500ms; 5s by default.
@@ -38,6 +56,12 @@ pub(super) struct WriteArgs {
 }
 
 impl WriteArgs {
+    /// A write builds on the earlier ones, whichever node took them, unless it is to wait for no peer.
+    pub(super) fn client(&self, client: &Client) -> Client {
+        let local = matches!(self.acks.as_deref(), Some("0" | "local"));
+        ReadArgs { local }.client(client)
+    }
+
     pub(super) fn apply(&self, target: Target) -> Target {
         target
             .optional("acks", self.acks.as_deref())

@@ -34,6 +34,7 @@ impl Batch {
         output: &mut Output,
     ) -> Result<(), CliError> {
         let target = self.write.apply(Target::new("/v1/data:batch"));
+        let client = self.write.client(client);
         let response = client.post(target, self.read(io::stdin())?).await?;
         print(&response, self.format.json, output)
     }

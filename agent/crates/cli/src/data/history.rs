@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use basic_agent_api_types::data::{HistoryPage, HistoryVersion};
 use clap::Args;
 
-use super::args::DocumentArgs;
+use super::args::{DocumentArgs, ReadArgs};
 use crate::CliError;
 use crate::client::Client;
 use crate::document::{excerpt, one_line};
@@ -28,6 +28,8 @@ pub(super) struct History {
     #[arg(long, value_name = "N", conflicts_with = "version")]
     limit: Option<NonZeroUsize>,
     #[command(flatten)]
+    read: ReadArgs,
+    #[command(flatten)]
     pub(super) client: ClientArgs,
     #[command(flatten)]
     format: FormatArgs,
@@ -39,6 +41,7 @@ impl History {
         client: &Client,
         output: &mut Output,
     ) -> Result<(), CliError> {
+        let client = self.read.client(client);
         if let Some(version) = &self.version {
             let target = self.place.target().parameter("version", version);
             return output.document(&client.get(target).await?.body);

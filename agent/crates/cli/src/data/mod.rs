@@ -13,6 +13,7 @@ use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
+pub(crate) use self::args::ReadArgs;
 use self::args::{DocumentArgs, WriteArgs, all_acks, print_acks};
 use self::batch::Batch;
 use self::history::History;
@@ -64,6 +65,8 @@ enum Action {
 struct Get {
     #[command(flatten)]
     place: DocumentArgs,
+    #[command(flatten)]
+    read: ReadArgs,
     #[command(flatten)]
     client: ClientArgs,
     // A document is already JSON. The flag is accepted because every command that prints data has
@@ -120,6 +123,8 @@ struct List {
     #[arg(long, conflicts_with = "json")]
     keys: bool,
     #[command(flatten)]
+    read: ReadArgs,
+    #[command(flatten)]
     client: ClientArgs,
     #[command(flatten)]
     format: FormatArgs,
@@ -146,21 +151,22 @@ impl Data {
     ) -> Result<(), CliError> {
         match self.action {
             Action::Get(get) => {
-                let response = client.get(get.place.target()).await?;
+                let response = get.read.client(client).get(get.place.target()).await?;
                 output.document(&response.body)
             }
             Action::Put(put) => {
                 let (target, document) = put.request(io::stdin())?;
-                print_written(client.put(target, document).await?, put.format.json, output)
+                let response = put.write.client(client).put(target, document).await?;
+                print_written(response, put.format.json, output)
             }
             Action::Patch(patch) => {
                 let (target, change) = patch.request(io::stdin())?;
-                let response = client.patch(target, change).await?;
+                let response = patch.write.client(client).patch(target, change).await?;
                 print_written(response, patch.format.json, output)
             }
             Action::Delete(delete) => {
                 let target = delete.write.apply(delete.place.target());
-                let response = client.delete(target).await?;
+                let response = delete.write.client(client).delete(target).await?;
                 print_written(response, delete.format.json, output)
             }
             Action::Batch(batch) => batch.execute(client, output).await,
@@ -181,6 +187,7 @@ impl Put {
 
 impl List {
     async fn execute(self, client: &Client, output: &mut Output) -> Result<(), CliError> {
+        let client = &self.read.client(client);
         let Some(collection) = &self.collection else {
             return self.name_collections(client, output).await;
         };

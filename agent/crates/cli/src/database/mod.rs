@@ -59,14 +59,17 @@ enum Action {
     Plan,
     /// Show every node's database, the preferred writer and any problems.
     Status,
-    /// Show the writer, or hand the role to a node, even without a majority.
+    /// Show the writer, or hand the role to a node.
     ///
-    /// If nodes are unreachable, this overrides their vote and can lose acknowledged writes. For a planned change, use
+    /// If the nodes that the vote needs are unreachable, this fails without `--lose-writes`. For a planned change, use
     /// `basic-agent handover`.
     Writer {
         /// The new writer.
         node: Option<String>,
-        /// Do not ask in a terminal, even if acknowledged writes may be lost.
+        /// Override the vote if it cannot take place. The acknowledged writes that only unavailable nodes have are lost.
+        #[arg(long, requires = "node")]
+        lose_writes: bool,
+        /// With --lose-writes, do not ask in a terminal.
         #[arg(long, requires = "node")]
         yes: bool,
         /// Print nothing, and exit with 0 only if this node is the writer. For crontabs.
@@ -337,7 +340,12 @@ impl Database {
                 let status: WriterStatus = client.get(Target::new("/v1/writer")).await?.json()?;
                 return status.is_writer.then_some(()).ok_or(CliError::Attention);
             }
-            Action::Writer { node, yes, .. } => {
+            Action::Writer {
+                node,
+                yes,
+                lose_writes,
+                ..
+            } => {
                 let mut status: DatabaseStatus = client.get(at(&[])).await?.json()?;
                 let mut target = at(&["writer"]);
                 // The app or the jobs may have a writer of their own. An older agent lacks the route.
@@ -353,11 +361,14 @@ impl Database {
                 let Some(node) = node else {
                     return self.print(Writer(status), output);
                 };
-                if let Some(warning) = override_warning(&status) {
+                if let Some(warning) = override_warning(&status).filter(|_| *lose_writes) {
                     output.remark(warning);
                     if !yes && stdin().is_terminal() && !output.confirms() {
                         return Err(CliError::Agent("the writer was not changed".into()));
                     }
+                }
+                if *lose_writes {
+                    target = target.parameter("lose_writes", "true");
                 }
                 let node = node.clone();
                 let body = json!(SetWriter { node, by, why }).to_string();

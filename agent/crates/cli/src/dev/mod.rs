@@ -9,8 +9,10 @@ use std::time::Duration;
 use std::{env, fs};
 
 use basic_agent_api_types::autopilot::{AppProcesses, ProcessState};
+use basic_agent_api_types::jobs::WriterStatus;
 use basic_agent_autopilot::process::Process;
 use basic_agent_config::{HttpUrl, PeerSecret, write_secret};
+use basic_agent_setup::node::NO_DATABASE;
 use clap::{Args, value_parser};
 use futures_util::future::{join_all, select_all};
 use tokio::signal::unix::{SignalKind, signal};
@@ -25,7 +27,10 @@ use crate::table::{Cell, Table};
 
 /// How long an agent may take to drain and to stop its app.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const NO_DATABASE_CHOICE: &str = "it is unknown whether the app has a database, and each node would serve its own data\n  next: give --database URL, such as sqlite:{node}.db, or --database none if the app has none or all nodes already share one";
 const NODES_MAX: u16 = 16;
+/// How many standbys a writer keeps in sync.
+const STANDBYS_MAX: usize = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Flags of `dev`.
@@ -42,11 +47,14 @@ pub(super) struct Dev {
     /// The command names the settings that it leaves out, such as units, directories and the database.
     #[arg(long, value_name = "FILE")]
     recipe: Option<PathBuf>,
-    /// The database to replicate, such as sqlite:{node}.db. Without a placeholder, all nodes share it.
+    /// The database to replicate, such as sqlite:{node}.db. Without a placeholder, all nodes share it. `none` says that
+    /// the app has no database to replicate.
     #[arg(long, value_name = "URL")]
     database: Option<String>,
-    /// How the database is replicated. With primary, each agent runs a server in --dir and relays at the port
-    /// {database_port}, as in postgres://app@127.0.0.1:{database_port}/app.
+    /// How the database is replicated [default: primary]
+    ///
+    /// With primary and SQLite, the app runs only on the writer. With a server, each agent runs one in --dir and relays at
+    /// the port {database_port}, as in postgres://app@127.0.0.1:{database_port}/app.
     #[arg(long, value_parser = ["per-node", "primary", "shared"], requires = "database")]
     topology: Option<String>,
     /// The app's health check path [default: only connect to its port]
@@ -87,6 +95,10 @@ impl Dev {
         let mut interrupt = signal(SignalKind::interrupt()).map_err(CliError::Runtime)?;
         let mut terminate = signal(SignalKind::terminate()).map_err(CliError::Runtime)?;
         let nodes = self.nodes()?;
+        let is_set = |setting: &String| setting.starts_with("database.url=");
+        if self.database.is_none() && nodes.len() > 1 && !self.set.iter().any(is_set) {
+            return Err(CliError::Agent(NO_DATABASE_CHOICE.into()));
+        }
         self.prepare(&nodes)?;
         let settings = self.settings(output)?;
         let mut agents = Vec::new();
@@ -246,13 +258,12 @@ impl Dev {
         } else if !shared.has_probe {
             settings.push("app.probe=tcp".to_owned());
         }
-        if let Some(url) = &self.database {
+        if let Some(url) = self.database.as_ref().filter(|url| *url != NO_DATABASE) {
             settings.push(format!("database.url={}", node.substitute(url)));
-            settings.push("database.require_majority=true".to_owned());
             let implied = (node.substitute(url) == *url).then_some("shared");
             let topology = self.topology.as_deref().or(implied);
             settings.extend(topology.map(|topology| format!("database.topology={topology}")));
-            if topology == Some("primary") {
+            if topology.map_or(url.contains("{database_port}"), |name| name == "primary") {
                 settings.push(format!("database.data_dir={dir}/{name}-database"));
             }
         }
@@ -294,9 +305,6 @@ impl Dev {
         }
         let (table, dashboard) = (table.render(output), url(nodes[0].api));
         output.text(&format!("\n{table}\ndashboard: {dashboard}/\nThe cluster is ready. Send requests to any proxy; Ctrl-C stops it.\n"))?;
-        if self.database.is_none() {
-            output.remark("To replicate the app's database, add --database.");
-        }
         Ok(())
     }
 }
@@ -329,6 +337,13 @@ fn read_toml(path: &Path) -> Result<DocumentMut, CliError> {
     text.parse().map_err(|error| unusable(&error))
 }
 
+/// Whether the app runs only on the writer, and the other nodes are ready to take over.
+async fn has_standbys(client: &Client, nodes: usize) -> Result<bool, CliError> {
+    let writer: WriterStatus = client.get(Target::new("/v1/writer")).await?.json()?;
+    let standbys = writer.status.failover.standbys.len();
+    Ok(writer.app_on_writer && standbys >= STANDBYS_MAX.min(nodes - 1))
+}
+
 /// Waits until every app runs and, with `serving`, until every proxy uses all of them.
 async fn await_ready(nodes: &[Node], serving: bool) -> Result<(), CliError> {
     for node in nodes {
@@ -338,11 +353,10 @@ async fn await_ready(nodes: &[Node], serving: bool) -> Result<(), CliError> {
                 Err(error) if error.is_unreachable() => AppProcesses::default(),
                 response => response?.json()?,
             };
-            let (mut ready, mut standbys) = (0, 0);
+            let mut ready = 0;
             for app in apps.nodes {
                 match app.state {
                     ProcessState::Running if app.serving || !serving => ready += 1,
-                    ProcessState::Stopped if app.serving => standbys += 1,
                     ProcessState::Backoff | ProcessState::CrashLoop => {
                         return Err(
                             LaunchError::App(app.node, app.error.unwrap_or_default()).into()
@@ -351,8 +365,7 @@ async fn await_ready(nodes: &[Node], serving: bool) -> Result<(), CliError> {
                     _ => {}
                 }
             }
-            // With `run_on = "writer"`, the other nodes' apps stay stopped.
-            if ready > 0 && ready + standbys >= nodes.len() {
+            if ready >= nodes.len() || ready > 0 && has_standbys(&client, nodes.len()).await? {
                 break;
             }
             sleep(POLL_INTERVAL).await;

@@ -1,7 +1,5 @@
 //! Checks that `run` would accept the configuration and the secret.
 
-use std::os::unix::fs::MetadataExt as _;
-
 use super::report::Check;
 use basic_agent_config::{ConfigErrors, Loaded, PeerSecret, SecretError};
 
@@ -42,16 +40,9 @@ pub(super) fn environment(loaded: &Loaded) -> Option<Check> {
     Some(Check::warning(NAME, fact, next))
 }
 
-/// Warns of what other accounts of the host can reach. The agent runs as the owner of its data directory.
+/// Warns of what other accounts of the host can reach.
 pub(super) fn access(loaded: &Loaded) -> impl Iterator<Item = Check> {
-    let own = rustix::process::geteuid().as_raw();
-    let user = loaded
-        .config
-        .node
-        .data_dir
-        .metadata()
-        .map_or(own, |it| it.uid());
-    let warnings = loaded.access_warnings(user == 0).into_iter();
+    let warnings = loaded.access_warnings().into_iter();
     warnings.map(|warning| Check::warning("access", warning.fact, warning.next))
 }
 

@@ -38,7 +38,7 @@ fn evaluate(node: &str, removal: &Removal) -> Check {
     Check::failure(
         "removal",
         format!("an operator removed {node} from the cluster: its agent cannot start until it rejoins"),
-        "to bring it back, ask for a token on one of the other nodes (`basic-agent token`) and join here: `basic-agent join TOKEN`",
+        "to bring it back, ask for a token on one of the other nodes (`basic-agent token`) and join here: `basic-agent join -`",
     )
     .seen(evidence)
 }

@@ -1,6 +1,7 @@
 //! Commands that change a shared file: show the diff, confirm, publish, and wait for the outcome.
 
 use std::io::{self, IsTerminal as _, Read as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -30,7 +31,7 @@ pub(crate) struct Set {
     /// The syntax to check [default: as before, or by the extension of NAME]
     #[arg(long, value_parser = ["json", "yaml", "toml", "properties", "env", "text"])]
     format: Option<String>,
-    /// Encrypt and mask this and later versions.
+    /// Encrypt and mask this and later versions [default: as before; true for a new file that not every account can read]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     secret: Option<bool>,
     /// Check this and later versions against a JSON Schema in the same namespace; "" removes it.
@@ -134,7 +135,11 @@ impl Set {
             other => other.map(|_| None)?,
         };
         let is_environment = file.id.to_string() == basic_agent_config::SHARED_ENVIRONMENT;
-        let secret = self.secret.or(is_environment.then_some(true));
+        // A file that is no secret is delivered with mode 0644, and any token reads it.
+        let is_private = guessed.is_some() && self.is_private();
+        let secret = self
+            .secret
+            .or((is_environment || is_private).then_some(true));
         let options = |target: Target| {
             target
                 .optional("format", self.format.as_deref().or(guessed.as_deref()))
@@ -161,6 +166,12 @@ impl Set {
         self.change
             .finish(file, &client.put(target, content).await?, client, output)
             .await
+    }
+
+    /// Whether the source is a file that other accounts cannot read. Standard input has no such mark.
+    fn is_private(&self) -> bool {
+        let is_public = |metadata: std::fs::Metadata| metadata.mode() & 0o004 != 0;
+        self.source.as_os_str() != "-" && !self.source.metadata().is_ok_and(is_public)
     }
 
     fn read(&self) -> io::Result<Bytes> {

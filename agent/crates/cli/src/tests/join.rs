@@ -3,16 +3,20 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
-use super::run;
+use basic_agent_config::PeerSecret;
+use basic_agent_control::keys::{Credential, JoinToken};
+
+use super::run_in;
 
 #[test]
 fn a_join_with_a_conflicting_configured_secret_is_not_recorded() {
     let directory = tempfile::tempdir().unwrap();
     let place = |name: &str| directory.path().join(name);
-    let (first, data) = (place("first.toml"), place("first"));
-    let (first, data) = (first.to_str().unwrap(), data.to_str().unwrap());
-    let made = run(&["init", "--config", first, "--data-dir", data]);
-    assert_eq!(made.code, 0, "{}", made.stderr);
+    // A token with the secret needs no running node.
+    let credential = Credential::Secret(PeerSecret::random().unwrap());
+    let addresses = vec!["127.0.0.1:1".parse().unwrap()];
+    let token = JoinToken::new("jobfirst-cluster-1".parse().unwrap(), addresses, credential);
+    let token = token.unwrap().expose();
 
     let secret = place("peer.secret");
     fs::write(&secret, "x".repeat(64)).unwrap();
@@ -21,7 +25,10 @@ fn a_join_with_a_conflicting_configured_secret_is_not_recorded() {
     let settings = format!("[node]\ndata_dir = {data:?}\n[peer]\nsecret_file = {secret:?}\n");
     fs::write(&file, settings).unwrap();
     let file = file.to_str().unwrap();
-    let refused = run(&["join", made.stdout.trim(), "--config", file]);
+    let refused = run_in(
+        &[("BASIC_AGENT_JOIN_TOKEN", &token)],
+        &["join", "--config", file],
+    );
     assert_eq!(refused.code, 2, "{}", refused.stderr);
     assert!(
         refused.stderr.contains("remove that setting"),

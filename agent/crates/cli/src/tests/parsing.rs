@@ -206,9 +206,11 @@ fn the_default_configuration_passes_the_check() {
 
 #[test]
 fn run_passes_the_configuration_and_secret_to_the_agent_and_reports_its_error() {
+    let dir = TempDir::new().unwrap();
+    let data = dir.path().to_str().unwrap();
     let started = run_in(
         &[("BASIC_AGENT_PEER_SECRET", SECRET)],
-        &["run", "--cluster", "c1"],
+        &["run", "--cluster", "c1", "--data-dir", data],
     );
     assert_eq!(started.code, 1);
     assert_eq!(started.stderr, "error: c1 was started");

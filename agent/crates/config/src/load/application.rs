@@ -114,7 +114,7 @@ impl Reader {
         self.refuse(app::MIRROR.id(), true.to_string(), expected);
     }
 
-    fn has_container(&self) -> bool {
+    pub(super) fn has_container(&self) -> bool {
         let mut given = self.assignments.iter();
         given.any(|it| it.key.id() == app::CONTAINER.id())
     }

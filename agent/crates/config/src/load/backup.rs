@@ -24,6 +24,12 @@ impl Sources {
         ConfigErrors::of(reader.problems).map_or(Ok(reader.application.offsite), Err)
     }
 
+    /// Reads only `[node] data_dir`.
+    #[doc(hidden)]
+    pub fn data_dir(&self) -> PathBuf {
+        Reader::new(self.read()).required(&crate::schema::node::DATA_DIR)
+    }
+
     /// Reads only `[backup] dir`.
     #[doc(hidden)]
     pub fn backup_dir(&self) -> Option<PathBuf> {

@@ -84,6 +84,18 @@ impl Reader {
         }
     }
 
+    /// Whether any source gives the key a value.
+    pub(super) fn is_given(&self, key: KeyId) -> bool {
+        self.assignments.iter().any(|given| given.key.id() == key)
+    }
+
+    /// The valid value that the last source gives a key. Unlike [`Self::optional`], it notes nothing.
+    pub(super) fn peek<T: Setting>(&self, key: &'static Key<T>) -> Option<T> {
+        let mut given = self.assignments.iter();
+        key.parse(&given.rfind(|given| given.key.id() == key.id())?.raw)
+            .ok()
+    }
+
     /// The value of a key that has a default.
     pub(super) fn required<T: Setting>(&mut self, key: &'static Key<T>) -> T {
         self.optional(key)

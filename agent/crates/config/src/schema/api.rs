@@ -38,8 +38,8 @@ pub(crate) static WATCHES_MAX: Key<u16> = Key::new(
 
 pub(crate) static AUTH: Key<AuthMode> = Key::new(
     id("auth"),
-    Initial::Default("auto"),
-    "Which clients need an access token: auto (those on other hosts, unless --insecure), remote (those on other hosts), accounts (all but the accounts of this host that may make the request) or always (all).",
+    Initial::Default("accounts"),
+    "Which clients need an access token: accounts (all but the accounts of this host that may make the request), always (all), remote (those on other hosts) or auto (those on other hosts, unless --insecure). With remote and auto, every account of this host has full access. With --insecure and a listen address beyond loopback, the default is auto.",
 );
 
 pub(crate) static ADMIN_GROUP: Key<Text> = Key::new(

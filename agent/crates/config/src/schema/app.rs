@@ -256,8 +256,8 @@ pub(crate) static IGNORE: Key<Vec<Text>> = Key::new(
 
 pub(crate) static WIPES: Key<Wipes> = Key::new(
     id("wipes"),
-    Initial::Default("refill"),
-    "When a directory is emptied by neither a request nor a job: refill restores it from the other nodes; replicate empties it there too.",
+    Initial::Default("replicate"),
+    "When a directory is emptied by neither a request nor a job: replicate moves the other nodes' files to their trash; refill restores it from them. A lost or replaced directory is always refilled.",
 );
 
 pub(crate) static DISMISS: Key<Vec<Text>> = Key::new(

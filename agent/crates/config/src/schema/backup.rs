@@ -54,7 +54,7 @@ pub(crate) static KEY_FILE: Key<PathBuf> = Key::new(
     Initial::Unset {
         example: "/etc/basic-agent/backup.key",
     },
-    "File with a key of at least 32 characters that encrypts scheduled backups.",
+    "File with a key of at least 32 characters that encrypts scheduled backups. Without it, the agent generates one.",
 );
 
 pub(crate) static URL: Key<StorageUrl> = Key::new(

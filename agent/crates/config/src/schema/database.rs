@@ -66,8 +66,8 @@ pub(crate) static PASSWORD_FILE: Key<PathBuf> = Key::new(
 
 pub(crate) static TOPOLOGY: Key<TopologyName> = Key::new(
     id("topology"),
-    Initial::Default("per-node"),
-    "per-node: each node has its own database, and the agents replicate its rows; primary: the agents run the servers, which replicate by themselves, and all nodes use the writer's; shared: all nodes use one database.",
+    Initial::Default("primary"),
+    "primary: all nodes use the writer's database, and the agents run the servers, or with SQLite the app; per-node: each node has its own database, and the agents replicate its rows; shared: all nodes use one database that is not replicated by the agents.",
 )
 .with_flag("--topology");
 
@@ -98,14 +98,14 @@ pub(crate) static APPLY_WAIT: Key<Duration> = Key::new(
 
 pub(crate) static REQUIRE_MAJORITY: Key<bool> = Key::new(
     id("require_majority"),
-    Initial::Default("false"),
-    "Choose the writer by majority, and acknowledge a write only once a standby has it. A node that is cut off refuses writes with 503.",
+    Initial::Default("true"),
+    "A node that is cut off from the majority refuses writes with 503. Only writes = anywhere allows false, with which both sides of a partition write.",
 );
 
 pub(crate) static ID_STRIDE: Key<bool> = Key::new(
     id("id_stride"),
     Initial::Default("true"),
-    "Generate ids in steps of 16, with an offset per node. Without it, writes need a majority.",
+    "Topology per-node: generate ids in steps of 16, with an offset per node. Without it, writes = anywhere needs a majority.",
 );
 
 pub(crate) static AUTO_ADOPT: Key<bool> = Key::new(

@@ -24,7 +24,7 @@ impl ProcessKeys {
                 Initial::Unset {
                     example: "www-data",
                 },
-                "The user that runs the command; by default the app's.",
+                "The user that runs the command; by default [app] user. An agent that runs as root needs one of the two, unless it launches [app] command as root too.",
             ),
             working_dir: Key::new(
                 id(table, "working_dir"),

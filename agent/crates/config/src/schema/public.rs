@@ -44,7 +44,7 @@ pub(super) const fn forwarded(table: &'static str) -> Key<Vec<ForwardedPort>> {
 pub(crate) static PORTS: Key<Vec<u16>> = Key::new(
     id("ports"),
     Initial::Default(""),
-    "Ports at which the proxy serves the site on all addresses, such as [80, 443]. `--public` sets this table.",
+    "Ports at which the proxy serves the site on all addresses, such as [80, 443]. `--public=proxy` sets this table.",
 );
 
 pub(crate) static NAMES: Key<Vec<Domain>> = Key::new(
@@ -92,7 +92,7 @@ pub(crate) static HTTPS_PORT: Key<u16> = Key::new(
 pub(crate) static PASSTHROUGH: Key<Vec<u16>> = Key::new(
     id("passthrough"),
     Initial::Default(""),
-    "Ports whose connections every node passes on unread, from the client's own address. `--public=passthrough` sets it.",
+    "Ports whose connections every node passes on unread, from the client's own address. `--public` sets it.",
 );
 
 pub(crate) static WEB_PORTS: Key<Vec<u16>> = Key::new(

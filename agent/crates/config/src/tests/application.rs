@@ -118,12 +118,12 @@ fn settings_that_cannot_work_are_refused_with_the_reason() {
             "needs triggers",
         ),
         (
-            "[database]\ndata_dir = \"/a\"",
+            "[database]\ntopology = \"per-node\"\ndata_dir = \"/a\"",
             "unless [database] topology",
         ),
         (
             &format!("{primary}url = \"mysql://a@localhost/b\""),
-            "url and data_dir",
+            "without [database] data_dir",
         ),
         (
             &format!("{primary}url = \"mysql://a@10.0.0.1/b\"\ndata_dir = \"/a\""),

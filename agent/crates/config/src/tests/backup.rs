@@ -58,7 +58,8 @@ fn unusable_storage_settings_are_refused_without_showing_secrets() {
         ("dir = 'd'\nretention = '1day'".to_owned(), "set keep"),
         ("continuous = true".to_owned(), "without a writer"),
         (
-            "dir = 'd'\ncontinuous = true\n[database]\nurl = 'sqlite:a.db'".to_owned(),
+            "dir = 'd'\ncontinuous = true\n[database]\ntopology = 'per-node'\nurl = 'sqlite:a.db'"
+                .to_owned(),
             "no single log",
         ),
     ] {

@@ -10,6 +10,7 @@ fn variables_set_keys_and_the_rest_have_defaults() {
     let database = Given::nothing()
         .environment(&[
             ("BASIC_AGENT_DATABASE_URL", "sqlite:app.db"),
+            ("BASIC_AGENT_DATABASE_TOPOLOGY", "per-node"),
             ("BASIC_AGENT_DATABASE_EXCLUDE", "cache_*, jobs"),
         ])
         .config()
@@ -19,7 +20,7 @@ fn variables_set_keys_and_the_rest_have_defaults() {
     assert_eq!(database.topology, Topology::PerNode);
     assert_eq!(database.writes, Writes::Preferred);
     assert_eq!(database.apply_wait, Duration::from_secs(1));
-    assert!(!database.require_majority);
+    assert!(database.require_majority);
 }
 
 #[test]
@@ -41,6 +42,7 @@ fn a_password_is_never_shown_but_is_kept_in_a_written_file() {
         ("sqlite:a@b.db", "sqlite:a@b.db"),
     ] {
         let given = Given::nothing().flag("--set", &format!("database.url={url}"));
+        let given = given.flag("--topology", "per-node");
         if url.parse::<basic_sql_types::DatabaseUrl>().is_err() {
             let problems = given.problems().concat();
             assert!(
@@ -81,8 +83,8 @@ fn only_a_relay_has_further_addresses() {
     let listen = &config.database.primary().unwrap().listen;
     assert_eq!(listen, &[std::net::SocketAddr::from(([0; 4], 3306))]);
     for rest in [
-        "listen = ['10.0.0.1:3306']",
-        "[redis]\nlisten = ['10.0.0.1:6379']",
+        "topology = 'shared'\nlisten = ['10.0.0.1:3306']",
+        "topology = 'shared'\n[redis]\nlisten = ['10.0.0.1:6379']",
         &format!("{primary}\nlisten = ['10.0.0.1']"),
         &format!("{primary}\nlisten = ['10.0.0.1:0']"),
     ] {

@@ -5,6 +5,7 @@ mod backup;
 mod collection_refusals;
 mod collections;
 mod database;
+mod defaults;
 mod loading;
 mod refusals;
 mod reload;

@@ -552,7 +552,7 @@ fn an_api_beyond_loopback_is_refused() {
     file_is_refused(
         file,
         &[
-            "agent.toml:2:1: [api] listen: 0.0.0.0:9401 can be reached from other hosts, and the API has no TLS; set [api] tls_cert and tls_key, set [api] auth to remote for tokens over plain HTTP, listen on 127.0.0.1, or pass --insecure on a trusted network",
+            "agent.toml:2:1: [api] listen: 0.0.0.0:9401 can be reached from other hosts, and the API has no TLS; set [api] tls_cert and tls_key, set [api] auth to accounts for tokens over plain HTTP, listen on 127.0.0.1, or pass --insecure on a trusted network",
         ],
     );
     Given::nothing()

@@ -41,7 +41,7 @@ fn each_topology_has_its_own_variant_and_keeps_its_released_value() {
 
 #[test]
 fn settings_follow_a_changed_config() {
-    let mut loaded = load(POSTGRES);
+    let mut loaded = load(&format!("{POSTGRES}\ntopology = 'per-node'"));
     loaded.config.database.topology = Topology::Shared;
     assert_eq!(kind(&loaded), "shared");
     loaded.config.database.url = None;
@@ -64,7 +64,10 @@ fn a_shared_database_is_never_adopted() {
 fn the_url_includes_the_password_file() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "secret").unwrap();
-    let loaded = load(&format!("{POSTGRES}\npassword_file = {:?}", file.path()));
+    let loaded = load(&format!(
+        "{POSTGRES}\ntopology = 'shared'\npassword_file = {:?}",
+        file.path()
+    ));
     let password = loaded.settings().database.url().unwrap().password();
     assert_eq!(password.unwrap().as_deref(), Some("secret"));
 }

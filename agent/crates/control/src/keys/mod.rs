@@ -43,4 +43,4 @@ pub use opening::{OpenKeysError, OpenedKeys};
 pub use ring::{Adoption, KeyRing};
 pub use rotation::{Keys, RetireError, RotateError, Rotation, Way};
 pub use sealed::SealedSecret;
-pub use token::{JoinToken, TokenError};
+pub use token::{Admission, Credential, JoinToken, TokenError};

@@ -71,6 +71,7 @@ impl OpenedKeys {
             Some(files) => Credentials::from_files(files, cluster, node)?,
             None => Credentials::from_keys(&keys, cluster, node)?,
         };
+        credentials.invitations().set(ring.secrets());
         let data_dir = &config.node.data_dir;
         let generation = Generation::read(data_dir).map_err(|source| KeyFileError::Unreadable {
             path: Generation::file_in(data_dir),

@@ -85,6 +85,14 @@ impl InstalledKey {
 }
 
 impl KeyRing {
+    /// The installed secrets, the one in use first.
+    pub fn secrets(&self) -> Vec<String> {
+        let installed = self.installed();
+        installed
+            .map(|key| key.secret.expose().to_owned())
+            .collect()
+    }
+
     /// Creates a ring that holds only the configured secret.
     pub fn new(secret: PeerSecret) -> Self {
         Self {

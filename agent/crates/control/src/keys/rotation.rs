@@ -334,6 +334,7 @@ impl Keys {
 
         let keys: Vec<PeerKeys> = next.installed().map(InstalledKey::peer_keys).collect();
         self.parts.credentials.replace_keys(&keys)?;
+        self.parts.credentials.invitations().set(next.secrets());
         let others = keys.iter().skip(1).map(PeerKeys::gossip_key);
         let in_use = next.in_use().peer_keys().gossip_key();
         self.parts.keyring.replace(in_use, others)?;

@@ -6,12 +6,14 @@
 //! 2  length of everything that follows, checksum included
 //! 1  length of the cluster's name   …  name
 //! 1  number of addresses, 1 to 8    …  each: 1 length, host:port
-//! 2  length of the secret           …  secret
+//! 2  0                              32 the invitation's key    4  its expiry, in seconds since 1970
 //! 8  blake3 of all bytes before, the first 8 of it
 //! ```
 //!
-//! The length detects truncation, and the checksum detects typing errors. A token contains the secret, so anyone
-//! who sees it can join.
+//! The length detects truncation, and the checksum detects typing errors. Anyone who sees a token can join
+//! until it expires. It does not contain the cluster's secret; see [`Invitation`].
+//!
+//! A token of 0.2.0 has the length of the secret in place of the 0, and then the secret itself.
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,6 +23,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use basic_membership::ClusterName;
 
 use basic_agent_config::{HostPort, PeerSecret};
+use basic_agent_peer::Invitation;
 
 /// The prefix of this version's tokens.
 const PREFIX: &str = "ba1.";
@@ -32,12 +35,31 @@ pub const ADDRESSES_MAX: usize = 8;
 const TOKEN_MAX: usize = 16 << 10;
 const CHECKSUM_BYTES: usize = 8;
 
-/// A cluster's name, addresses and secret. `Debug` does not show the secret.
+/// A cluster's name and addresses, and the right to join it. `Debug` does not show the credential.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     cluster: ClusterName,
     addresses: Vec<HostPort>,
-    secret: PeerSecret,
+    credential: Credential,
+}
+
+/// What a token proves its holder's right to join with.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Credential {
+    /// A running node exchanges it for the secret.
+    Invitation(Invitation),
+    /// Only 0.2.0 prints such a token. It is read so that a node can join a cluster that is not upgraded yet.
+    Secret(PeerSecret),
+}
+
+/// What a new node knows of its cluster once its token has been exchanged for the secret.
+pub struct Admission {
+    /// The cluster to join.
+    pub cluster: ClusterName,
+    /// Peer ports of its nodes; at least one.
+    pub addresses: Vec<HostPort>,
+    /// Its secret.
+    pub secret: PeerSecret,
 }
 
 /// Why a token could not be parsed.
@@ -98,11 +120,11 @@ impl JoinToken {
     /// Creates a token.
     ///
     /// # Errors
-    /// [`TokenError::Content`]: there is no address, or the secret is too long to encode.
+    /// [`TokenError::Content`]: there is no address, or one is too long to encode.
     pub fn new(
         cluster: ClusterName,
         mut addresses: Vec<HostPort>,
-        secret: PeerSecret,
+        credential: Credential,
     ) -> Result<Self, TokenError> {
         addresses.truncate(ADDRESSES_MAX);
         if addresses.is_empty() || addresses.iter().any(|a| a.to_string().len() > 255) {
@@ -110,15 +132,10 @@ impl JoinToken {
                 what: "no address, or one too long",
             });
         }
-        if secret.expose().len() > 4096 {
-            return Err(TokenError::Content {
-                what: "a secret too long",
-            });
-        }
         Ok(Self {
             cluster,
             addresses,
-            secret,
+            credential,
         })
     }
 
@@ -132,12 +149,12 @@ impl JoinToken {
         &self.addresses
     }
 
-    /// Its secret.
-    pub fn secret(&self) -> &PeerSecret {
-        &self.secret
+    /// The right to join it.
+    pub fn credential(&self) -> &Credential {
+        &self.credential
     }
 
-    /// Encodes the token as one line, which contains the secret.
+    /// Encodes the token as one line, which must be kept secret.
     pub fn expose(&self) -> String {
         let mut body = Vec::new();
         put_short(&mut body, self.cluster.as_str());
@@ -146,13 +163,19 @@ impl JoinToken {
         for address in &self.addresses {
             put_short(&mut body, &address.to_string());
         }
-        let secret = self.secret.expose().as_bytes();
-        body.extend(
-            u16::try_from(secret.len())
-                .unwrap_or(u16::MAX)
-                .to_be_bytes(),
-        );
-        body.extend(secret);
+        match &self.credential {
+            Credential::Invitation(invitation) => {
+                body.extend([0, 0]);
+                body.extend(invitation.key);
+                body.extend(invitation.expires.to_be_bytes());
+            }
+            Credential::Secret(secret) => {
+                let secret = secret.expose().as_bytes();
+                let length = u16::try_from(secret.len()).unwrap_or(u16::MAX);
+                body.extend(length.to_be_bytes());
+                body.extend(secret);
+            }
+        }
 
         let length = u16::try_from(body.len() + CHECKSUM_BYTES).unwrap_or(u16::MAX);
         let mut bytes = length.to_be_bytes().to_vec();
@@ -290,10 +313,21 @@ impl<'a> Reader<'a> {
         let count = self.byte()?;
         let addresses: Option<Vec<HostPort>> =
             (0..count).map(|_| self.short()?.parse().ok()).collect();
-        let [high, low] = *self.take(2)?.first_chunk::<2>()?;
-        let secret = self.take(u16::from_be_bytes([high, low]).into())?;
-        let secret = PeerSecret::parse(std::str::from_utf8(secret).ok()?, "the token").ok()?;
-        JoinToken::new(cluster, addresses?, secret).ok()
+        let credential = match u16::from_be_bytes(self.array()?) {
+            0 => Credential::Invitation(Invitation {
+                key: self.array()?,
+                expires: u32::from_be_bytes(self.array()?),
+            }),
+            length => {
+                let secret = std::str::from_utf8(self.take(length.into())?).ok()?;
+                Credential::Secret(PeerSecret::parse(secret, "the token").ok()?)
+            }
+        };
+        JoinToken::new(cluster, addresses?, credential).ok()
+    }
+
+    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        self.take(N)?.try_into().ok()
     }
 
     fn byte(&mut self) -> Option<u8> {
@@ -325,7 +359,7 @@ mod tests {
         JoinToken::new(
             "jobfirst-cluster-1".parse().unwrap(),
             addresses,
-            secret("s"),
+            Credential::Invitation(Invitation::new(secret("s").expose(), 1_800_000_000)),
         )
         .unwrap()
     }
@@ -339,7 +373,8 @@ mod tests {
         );
         assert_eq!(text.parse(), Ok(token()));
         assert_eq!(format!("  {text}\n").parse(), Ok(token()));
-        assert!(!format!("{:?}", token()).contains("s--"));
+        let bytes = URL_SAFE_NO_PAD.decode(&text[PREFIX.len()..]).unwrap();
+        assert!(!String::from_utf8_lossy(&bytes).contains(secret("s").expose()));
     }
 
     #[test]

@@ -23,7 +23,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "node {node} was removed from the cluster at {} by {}{}, through the agent on {}. To bring it back, ask for a token \
-     on one of the other nodes (`basic-agent token`) and join here again: `basic-agent join TOKEN`",
+     on one of the other nodes (`basic-agent token`) and join here again: `basic-agent join -`",
     .order.at, .order.by, why(.order), .order.on
 )]
 pub struct Removed {

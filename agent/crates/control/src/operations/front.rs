@@ -8,6 +8,7 @@ use basic_balancer::{Admission, Balancer};
 use basic_membership::{AnnouncedState, Cluster, Directive, MemberState, NodeId};
 use basic_sync::net::{Handle, WriteError};
 use basic_sync::protocol::WriteRefused;
+use futures_util::future::BoxFuture;
 use serde_json::json;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -26,6 +27,9 @@ const RECORD_MAX: Duration = Duration::from_secs(2);
 /// The actor recorded for an unnamed leave request from the local machine, such as one from a
 /// shutdown script.
 const ITSELF: &str = "the node itself";
+
+/// Names the stores of which a node may have the only copy of acknowledged writes.
+pub type SoleCopies = Arc<dyn Fn(String) -> BoxFuture<'static, Vec<String>> + Send + Sync>;
 
 /// What an operator can decide about a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +78,7 @@ pub enum OperationError {
         known: Vec<String>,
     },
     /// It was removed.
-    #[error("{node} was removed; run `basic-agent join TOKEN` on its machine first")]
+    #[error("{node} was removed; run `basic-agent join -` on its machine first")]
     Removed {
         /// The node.
         node: NodeId,
@@ -86,6 +90,14 @@ pub enum OperationError {
     LastOne {
         /// The node.
         node: NodeId,
+    },
+    /// The removal may discard acknowledged writes.
+    #[error("{node} may have the only copy of acknowledged writes to {}, so it was not removed", .stores.join(" and "))]
+    MayLoseWrites {
+        /// The node.
+        node: NodeId,
+        /// The stores, in words.
+        stores: Vec<String>,
     },
     /// The node has left gracefully.
     #[error("{node} has left, so it cannot be marked as failed; remove it if it should not return")]
@@ -113,7 +125,7 @@ pub enum OperationError {
 }
 
 /// Accepts operator decisions. Clones share the state.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Operations {
     cluster: Cluster,
     replica: Handle,
@@ -123,6 +135,20 @@ pub struct Operations {
     latch: ConflictLatch,
     /// Serializes decisions, so that the previous state in each audit entry is accurate.
     deciding: Arc<Mutex<()>>,
+    sole_copies: Option<SoleCopies>,
+}
+
+/// The checks that an operator has waived.
+#[derive(Debug, Clone, Copy)]
+struct Waivers {
+    last_one: bool,
+    lost_writes: bool,
+}
+
+impl fmt::Debug for Operations {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Operations").finish_non_exhaustive()
+    }
 }
 
 impl Action {
@@ -202,6 +228,16 @@ impl Operations {
             audit,
             latch,
             deciding: Arc::default(),
+            sole_copies: None,
+        }
+    }
+
+    /// Refuses to remove a node for which `sole_copies` names a store.
+    #[must_use]
+    pub fn with_sole_copies(self, sole_copies: SoleCopies) -> Self {
+        Self {
+            sole_copies: Some(sole_copies),
+            ..self
         }
     }
 
@@ -228,6 +264,38 @@ impl Operations {
         actor: &Actor,
         force: bool,
     ) -> Result<Outcome, OperationError> {
+        let waivers = Waivers {
+            last_one: force,
+            lost_writes: false,
+        };
+        self.decide_with(name, action, actor, waivers).await
+    }
+
+    /// Like [`Operations::decide`] with [`Action::Remove`], but also if that discards acknowledged writes. The audit
+    /// record then names their stores.
+    ///
+    /// # Errors
+    /// [`OperationError`]; nothing has changed.
+    pub async fn remove_losing_writes(
+        &self,
+        name: &str,
+        actor: &Actor,
+        force: bool,
+    ) -> Result<Outcome, OperationError> {
+        let waivers = Waivers {
+            last_one: force,
+            lost_writes: true,
+        };
+        self.decide_with(name, Action::Remove, actor, waivers).await
+    }
+
+    async fn decide_with(
+        &self,
+        name: &str,
+        action: Action,
+        actor: &Actor,
+        waivers: Waivers,
+    ) -> Result<Outcome, OperationError> {
         let deciding = self.deciding.lock().await;
         let documents = subject::documents(&self.records)?;
         let found = subject::find(name, &self.cluster, &self.replica, &documents);
@@ -243,7 +311,16 @@ impl Operations {
         let (directives, _) = decision::directives(&documents);
         let before = directives.get(subject.id()).copied().unwrap_or_default();
         let after = action.applied_to(before, &subject);
-        self.check(action, &subject, &before, force)?;
+        let removes_node = action == Action::Remove && after != before && !is_server(&subject);
+        let stores = match self.sole_copies.as_ref().filter(|_| removes_node) {
+            Some(sole_copies) => sole_copies(subject.id().to_string()).await,
+            None => Vec::new(),
+        };
+        if !stores.is_empty() && !waivers.lost_writes {
+            let node = subject.id().clone();
+            return Err(OperationError::MayLoseWrites { node, stores });
+        }
+        self.check(action, &subject, &before, waivers.last_one)?;
 
         let opened = match action {
             Action::Revive => self.open_latch(&subject)?,
@@ -253,13 +330,16 @@ impl Operations {
         let mut changed =
             after != before || ended_conflict || (action == Action::Remove && is_server(&subject));
         if changed {
-            let entry = AuditEntry {
+            let mut entry = AuditEntry {
                 action: action.to_string(),
                 node: subject.id().to_string(),
                 order: self.audit.order(actor),
                 before: json!(DecisionView::of(&before, subject.joined())),
                 after: json!(DecisionView::of(&after, subject.joined())),
             };
+            if !stores.is_empty() {
+                entry.after["lost_writes"] = json!(stores);
+            }
             let recorded = match changes(action, &subject, &before, &entry.order, &documents) {
                 Ok(changes) => self.record(changes, &entry, opened.is_some()).await,
                 Err(error) => Err(error),

@@ -25,7 +25,7 @@ pub use apply::Removed;
 pub use audit::{Actor, ActorError, AuditEntry, AuditLog};
 pub use conflict::{ConflictLatch, TwoNodes};
 pub use decision::DecisionView;
-pub use front::{Action, OperationError, Operations, Outcome};
+pub use front::{Action, OperationError, Operations, Outcome, SoleCopies};
 pub use strategy::{Decided, Strategies, StrategyChoice, StrategyError, StrategyOrder};
 pub use strategy::{StrategyText, UnknownChoice};
 

@@ -181,11 +181,6 @@ fn make_plan(request: &Request, output: &mut dyn Operator) -> Result<Planned> {
 }
 
 impl Chores {
-    /// Whether the node's agent is to run as root, if the service runs it.
-    pub fn is_root(&self) -> Option<bool> {
-        self.service.as_ref().map(Service::is_root)
-    }
-
     /// Hands the app to the agent. The node must have its identity and its secret.
     pub fn finish(mut self, node: &NewNode, output: &mut dyn Operator) -> Result<()> {
         self.run(node, |stage| stage > Stage::Preparation, output)?;

@@ -45,6 +45,8 @@ pub struct Change {
     pub(crate) replaced: Vec<PathBuf>,
     /// The further database server whose table the edits are.
     pub(crate) server: Option<NewServer>,
+    /// Unset by releases up to 0.2.0, in which a job without a user ran as root.
+    pub(crate) has_safe_defaults: bool,
     /// This copy is for the node on which the change was made.
     #[serde(skip)]
     pub(crate) is_own: bool,
@@ -89,6 +91,7 @@ impl Change {
         let mut change = Self {
             id: format!("{time:013}-{random:08x}"),
             replaces_files,
+            has_safe_defaults: true,
             ..Self::default()
         };
         for edit in &edits {

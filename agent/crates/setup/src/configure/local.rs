@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::{LiveConfig, Loaded};
+use basic_agent_wiring::directories::origins;
 use basic_os::account::Account;
 use basic_os::process::is_executable;
 use toml_edit::{DocumentMut, Value};
@@ -149,6 +150,9 @@ fn plan(change: &Change) -> Result<Planned> {
     let mut new = old.clone();
     edits::apply(&mut new, &change.edits)?;
     follow_move(&mut new, change);
+    if !change.has_safe_defaults && crate::systemd::update::is_agent_root()? {
+        basic_agent_config::upgrade::name_root(&mut new);
+    }
     edits::refuse_fixed(&old, &new)?;
     let (loaded, needs_restart) = load(&before.text, &new, change)?;
     let node = NewNode::new(CONFIG.into(), loaded);
@@ -199,6 +203,18 @@ fn plan(change: &Change) -> Result<Planned> {
     }
     obstacles.check()?;
     let service = Service::plan_with(&node.settings, &future_owners(&directories), None)?;
+    if service.is_root() {
+        node.loaded.refuse_root_commands().map_err(|errors| {
+            let what = "a job or a service has no user, and would run as root";
+            let problems = errors.problems().iter();
+            let keys = Vec::from_iter(problems.filter_map(|problem| problem.subject.clone()));
+            let next = format!(
+                "also set {}, to the app's account or to root",
+                keys.join(", ")
+            );
+            refuse(what, next)
+        })?;
+    }
 
     let sandbox = new_sandbox(&service, &node)?;
     let has_new_sandbox = sandbox.is_some();
@@ -248,7 +264,7 @@ fn plan(change: &Change) -> Result<Planned> {
         });
     }
     if change.replaced.is_empty() {
-        notes.extend(merged_directories(&mut host, &changed)?);
+        notes.extend(own_files(&mut host, &changed, &node)?);
     }
     Ok(Planned {
         entries: around(site, sequence(steps, units, restarts)),
@@ -350,14 +366,21 @@ fn around(site: SiteSteps, mut entries: Vec<Entry>) -> Vec<Entry> {
 }
 
 /// A host may have files of its own in a new directory: uploads from its time as the writer, or an outdated copy.
-fn merged_directories(host: &mut dyn Host, changed: &[Edit]) -> Result<Vec<String>> {
+fn own_files(host: &mut dyn Host, changed: &[Edit], node: &NewNode) -> Result<Vec<String>> {
+    let fate = if origins::has_one_writer(&node.settings) {
+        let state_dir = node.settings.node.data_dir.join("directories");
+        format!(
+            "become those of the writer, and any that differ are set aside below {}",
+            state_dir.display()
+        )
+    } else {
+        "are merged with those of the other nodes".to_owned()
+    };
     let mut notes = Vec::new();
     let directories = changed.iter().filter(|it| it.field() == "directories");
     for path in directories.flat_map(Edit::texts) {
         if !host.list(path.as_ref())?.is_empty() {
-            notes.push(format!(
-                "the files in {path} are merged with those of the other nodes"
-            ));
+            notes.push(format!("the files in {path} {fate}"));
         }
     }
     Ok(notes)

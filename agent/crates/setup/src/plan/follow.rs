@@ -208,9 +208,9 @@ fn rehearse(plan: &mut Plan) {
 
 fn copy_settings(plan: &mut Plan, choices: &Choices, purpose: Option<Purpose>) -> Result<()> {
     let is_recovery = purpose.is_some();
-    // The parser's message would quote the text, which may hold a password.
-    let invalid = |_| Error::Failed("the cluster's settings cannot be read".to_owned());
-    plan.settings = choices.settings.parse::<DocumentMut>().map_err(invalid)?;
+    plan.settings = choices
+        .document()
+        .map_err(|error| Error::Failed(error.to_string()))?;
     // A directory for backups may be that host's own, and an older agent does not send the key.
     let shares_backups = plan.get("backup", "url").is_some() && !choices.files.is_empty();
     plan.settings.retain(|name, item| {
@@ -420,7 +420,7 @@ fn follow_database(
 ) -> Result<()> {
     let topology = plan
         .get("database", "topology")
-        .unwrap_or("per-node")
+        .unwrap_or("primary")
         .to_owned();
     let url = plan
         .get("database", "url")

@@ -50,6 +50,7 @@ use basic_agent_wiring::choices::Choices;
 use basic_sql::DatabaseUrl;
 
 use crate::error::{Error, Result, about, refuse};
+use crate::node::NO_DATABASE;
 use crate::node::{NewNode, flag, quoted};
 use crate::systemd::units;
 pub(crate) use account::AgentAccount;
@@ -60,9 +61,6 @@ use group::Group;
 use observe::Observed;
 use recipe::Recipe;
 pub(crate) use redis::LocalRedis;
-
-/// The value of `--database` for an app without one.
-const NO_DATABASE: &str = "none";
 
 /// What the operator has asked for.
 pub struct Request {

@@ -83,15 +83,6 @@ impl Recipe {
         if let Some(strategy) = strategy.filter(|_| !request.has("proxy.strategy")) {
             plan.set("proxy", "strategy", strategy);
         }
-        let responses = self
-            .0
-            .iter()
-            .filter_map(|it| it.get("responses")?.as_inline_table());
-        for (path, response) in responses.flatten() {
-            let route =
-                Table::from_iter([("respond", value(response.as_str().unwrap_or_default()))]);
-            plan.table("routes").insert(path, Item::Table(route));
-        }
         for path in self.list("read_routes") {
             let route = Table::from_iter([("access", value("read"))]);
             plan.table("routes").insert(path, Item::Table(route));
@@ -126,7 +117,6 @@ mod tests {
             "installs_plugins",
             "ignore",
             "read_routes",
-            "responses",
             "strategy",
             "note",
         ];

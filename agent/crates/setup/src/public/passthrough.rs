@@ -26,14 +26,14 @@ pub(super) const WRITER_PORTS: [&str; 2] = ["public", "writer_ports"];
 /// Refuses a host that cannot pass the ports of these settings through.
 pub(crate) fn check_host(settings: &Settings) -> Result<()> {
     Rules::of(settings).map_or(Ok(()), helper::check).map_err(|error| {
-        refuse(format!("this host cannot pass ports through: {error}"), "that needs nftables with tproxy, and routing rules. Without them, use --public alone, which puts a proxy before the web server")
+        refuse(format!("this host cannot pass ports through: {error}"), "that needs nftables with tproxy, and routing rules. Without them, use --public=proxy, which puts a proxy before the web server")
     })
 }
 
 /// Turns the ports that the other mode has taken into those of passthrough.
 pub(super) fn enter(decided: &mut Decided, settings: &Settings) -> Result<()> {
     if !settings.https.domains.is_empty() {
-        decided.obstacles.extend(vec![Refusal::new("the agent obtains certificates for [proxy] domains, for which it needs ports 80 and 443 itself", "let the web server have those certificates, and remove that setting; or use --public alone")]);
+        decided.obstacles.extend(vec![Refusal::new("the agent obtains certificates for [proxy] domains, for which it needs ports 80 and 443 itself", "let the web server have those certificates, and remove that setting; or use --public=proxy")]);
     }
     decided.unset(&["public", "ports"])?;
     let services = settings

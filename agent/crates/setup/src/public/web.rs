@@ -363,7 +363,7 @@ fn terminate(
     let renewed = super::acme_sh::decide(decided, settings, configuration)?;
     for leaf in others.into_iter().filter(|leaf| !renewed.contains(*leaf)) {
         decided.notes.push(format!(
-            "the certificate {} is copied to the other hosts, but no program is known that renews it. After you replace it on the writer, run `sudo basic-agent configure --public` there",
+            "the certificate {} is copied to the other hosts, but no program is known that renews it. After you replace it on the writer, run `sudo basic-agent configure --public=proxy` there",
             leaf.display()
         ));
     }

@@ -1,4 +1,4 @@
-//! `setup TOKEN` and `setup --recover`: make an empty host the same server, before it becomes a node.
+//! `setup -` and `setup --recover`: make an empty host the same server, before it becomes a node.
 //!
 //! `plan` compares the host with the cluster's blueprint. Each of the `pieces` is a step of the journal that is committed
 //! by itself. A failure leaves the earlier ones in place, so the next attempt goes on from there. `apt` installs packages.

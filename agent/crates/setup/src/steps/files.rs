@@ -101,6 +101,14 @@ pub(crate) struct CommentOut {
     pub(crate) text: String,
 }
 
+/// Does nothing. Its undo gives cron a job whose crontab line only another host had.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct WriteCrontab {
+    pub(crate) job: String,
+    pub(crate) path: PathBuf,
+    pub(crate) text: String,
+}
+
 impl std::fmt::Debug for Saved {
     /// The text may be a secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -409,6 +417,27 @@ impl Action for CommentOut {
         if let Some(index) = lines.iter().position(|it| *it == commented) {
             host.set_commented(&self.file, index + 1, false)?;
         }
+        Ok(Vec::new())
+    }
+}
+
+impl Action for WriteCrontab {
+    fn describe_undo(&self, _: Role) -> Vec<String> {
+        vec![format!(
+            "write {}, so that cron runs the job {}",
+            self.path.display(),
+            self.job
+        )]
+    }
+
+    fn apply(&self, _: &mut dyn Host) -> Result<()> {
+        Ok(())
+    }
+
+    /// The file is private, because the job's variables may hold secrets.
+    fn undo(&self, host: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
+        host.create_directory(directory_of(&self.path), DirectoryOwner::Public)?;
+        host.write(&self.path, self.text.as_bytes(), Access::PRIVATE)?;
         Ok(Vec::new())
     }
 }

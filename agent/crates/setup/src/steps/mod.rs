@@ -20,7 +20,7 @@ use crate::host::Host;
 
 pub(crate) use files::{
     AppendText, CRONTAB_PREFIX, ClaimDirectory, CommentOut, CreateDirectory, Retire, Saved,
-    SetAccess, SetAside, WriteFile,
+    SetAccess, SetAside, WriteCrontab, WriteFile,
 };
 pub(crate) use site::{EditSite, FileEdit, ReturnPorts};
 pub(crate) use task::{Goal, ManagedData, Project, Task};
@@ -40,6 +40,7 @@ pub(crate) enum Step {
     SetAside(SetAside),
     Retire(Retire),
     CommentOut(CommentOut),
+    WriteCrontab(WriteCrontab),
     EditSite(EditSite),
     ReturnPorts(ReturnPorts),
     TakeUnits(TakeUnits),
@@ -137,6 +138,7 @@ impl Step {
             Self::SetAside(step) => step,
             Self::Retire(step) => step,
             Self::CommentOut(step) => step,
+            Self::WriteCrontab(step) => step,
             Self::EditSite(step) => step,
             Self::ReturnPorts(step) => step,
             Self::TakeUnits(step) => step,

@@ -2,13 +2,14 @@
 //!
 //! The package runs it after each installation. It restarts nothing.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use basic_os::paths;
 
 use super::host_file::{HostFile, read};
-use super::service::{AMBIENT_SETUID, CONFIG, DROP_IN, UNIT, run};
+use super::service::{AMBIENT_SETUID, CONFIG, DROP_IN, Service, UNIT, run};
 use super::{installation, server_package};
 use crate::Operator;
 use crate::apply::facts::Facts;
@@ -36,10 +37,48 @@ pub fn update(output: &mut dyn Operator) -> Result<()> {
     write(installation::needrestart()?.into_iter().collect())?;
     write(server_files()?)?;
     write(installation::refresh_unit()?.into_iter().collect())?;
+    if upgrade_settings()? {
+        output.remark(&format!(
+            "basic-agent: {CONFIG} now names the choices of the earlier release"
+        ));
+    }
     if is_booted() {
         run(&["systemctl", "daemon-reload"])?;
     }
     installation::require_own_binary()
+}
+
+/// The unit's sandbox keeps the agent from rewriting its own file. Returns whether that has changed.
+fn upgrade_settings() -> Result<bool> {
+    let path = Path::new(CONFIG);
+    if !path.try_exists().map_err(about(path))? {
+        return Ok(false);
+    }
+    Service::enter("update-service")?;
+    let loaded = crate::node::existing(path)?;
+    loaded.write_upgrade(is_agent_root()?).map_err(about(path))
+}
+
+/// Whether the unit's drop-ins make the agent run as root.
+pub(crate) fn is_agent_root() -> Result<bool> {
+    let texts = Vec::from_iter(read_drop_ins()?.into_values());
+    Ok(runs_as_root(&texts.join("\n")))
+}
+
+/// The texts of the agent's drop-ins, in the order in which systemd applies them.
+fn read_drop_ins() -> Result<BTreeMap<PathBuf, String>> {
+    let directory = basic_os::atomic::directory_of(DROP_IN.as_ref());
+    let names: io::Result<_> = paths::if_present(paths::names(directory));
+    let mut texts = BTreeMap::new();
+    for name in names.map_err(about(directory))?.unwrap_or_default() {
+        let path = directory.join(name);
+        if path.extension().is_some_and(|it| it == "conf")
+            && let Some(text) = read(&path)?
+        {
+            texts.insert(path, text);
+        }
+    }
+    Ok(texts)
 }
 
 fn is_booted() -> bool {
@@ -48,35 +87,31 @@ fn is_booted() -> bool {
 
 /// The drop-ins that make the agent root, and would leave it unable to change its user under a newer systemd.
 fn drop_ins() -> Result<Vec<HostFile>> {
-    let directory = basic_os::atomic::directory_of(DROP_IN.as_ref());
-    let names: io::Result<_> = paths::if_present(paths::names(directory));
-    let mut files = Vec::new();
-    for name in names.map_err(about(directory))?.unwrap_or_default() {
-        let path = directory.join(name);
-        if path.extension().is_some_and(|it| it == "conf")
-            && let Some(text) = read(&path)?.as_deref().and_then(with_ambient_setuid)
-        {
-            let purpose =
-                "so that the agent can start programs as other users under systemd 255 and later";
-            files.push(HostFile::new(path, text, purpose));
-        }
-    }
-    Ok(files)
+    let purpose = "so that the agent can start programs as other users under systemd 255 and later";
+    let changed = |(path, text): (PathBuf, String)| {
+        Some(HostFile::new(path, with_ambient_setuid(&text)?, purpose))
+    };
+    Ok(read_drop_ins()?.into_iter().filter_map(changed).collect())
+}
+
+/// The values that a drop-in gives a key, in their order.
+fn values<'a>(drop_in: &'a str, wanted: &'a str) -> impl DoubleEndedIterator<Item = &'a str> {
+    let settings = drop_in.lines().filter_map(|line| line.split_once('='));
+    settings.filter_map(move |(key, value)| (key.trim() == wanted).then_some(value.trim()))
+}
+
+fn runs_as_root(drop_in: &str) -> bool {
+    matches!(values(drop_in, "User").next_back(), Some("root" | "0"))
 }
 
 /// `None` if the drop-in needs no change.
 fn with_ambient_setuid(drop_in: &str) -> Option<String> {
-    let values = |wanted: &'static str| {
-        let settings = drop_in.lines().filter_map(|line| line.split_once('='));
-        settings.filter_map(move |(key, value)| (key.trim() == wanted).then_some(value.trim()))
-    };
-    let is_root = matches!(values("User").next_back(), Some("root" | "0"));
     // An empty value resets the earlier ones.
-    let mut ambient = values("AmbientCapabilities")
+    let mut ambient = values(drop_in, "AmbientCapabilities")
         .rev()
         .take_while(|it| !it.is_empty());
     let has_it = ambient.any(|it| it.contains("CAP_SETUID"));
-    (is_root && !has_it).then(|| format!("{drop_in}\n[Service]\n{AMBIENT_SETUID}"))
+    (runs_as_root(drop_in) && !has_it).then(|| format!("{drop_in}\n[Service]\n{AMBIENT_SETUID}"))
 }
 
 /// A host that has gone back to a plain server may still have the agent's configuration.

@@ -7,7 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use basic_agent_control::operations::{Action, Actor, Operations};
+use basic_agent_control::operations::{Action, Actor, OperationError, Operations};
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_peer::Connector;
 use serde::{Deserialize, Serialize};
@@ -20,33 +20,60 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 struct Departure {
     node: String,
     by: Option<String>,
+    #[serde(default)]
+    lose_writes: bool,
+}
+
+/// Why a node was not removed: it may have the only copy of acknowledged writes. An earlier release never refuses.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Refusal {
+    pub reason: String,
 }
 
 pub fn serve(rpc: &Rpc, operations: &Operations) {
     let operations = operations.clone();
-    rpc.handle(METHOD, move |Departure { node, by }| {
-        let operations = operations.clone();
-        async move {
-            let actor =
-                Actor::new(by.as_deref(), None, Some("uninstall")).map_err(|it| it.to_string())?;
-            let decided = operations
-                .decide(&node, Action::Remove, &actor, false)
-                .await;
-            decided.map(drop).map_err(|error| error.to_string())
-        }
-    });
+    rpc.handle(
+        METHOD,
+        move |Departure {
+                  node,
+                  by,
+                  lose_writes,
+              }| {
+            let operations = operations.clone();
+            async move {
+                let actor = Actor::new(by.as_deref(), None, Some("uninstall"))
+                    .map_err(|it| it.to_string())?;
+                let decided = if lose_writes {
+                    operations.remove_losing_writes(&node, &actor, false).await
+                } else {
+                    operations
+                        .decide(&node, Action::Remove, &actor, false)
+                        .await
+                };
+                match decided {
+                    Ok(_) => Ok(None),
+                    Err(error @ OperationError::MayLoseWrites { .. }) => Ok(Some(Refusal {
+                        reason: error.to_string(),
+                    })),
+                    Err(error) => Err(error.to_string()),
+                }
+            }
+        },
+    );
 }
 
-/// Asks the `peers` in turn, until one has removed the node.
+/// Asks the `peers` in turn, until one has removed the node or has refused to.
 pub async fn announce(
     connector: &Connector,
     peers: &[SocketAddr],
     node: &str,
     by: Option<String>,
-) -> io::Result<()> {
+    lose_writes: bool,
+) -> io::Result<Option<Refusal>> {
     let departure = Departure {
         node: node.to_owned(),
         by,
+        lose_writes,
     };
     let mut outcome = Err(io::Error::other("no other node is known"));
     for peer in peers {

@@ -8,6 +8,7 @@ use basic_agent_config::{ServiceLaunch, Settings};
 use basic_os::saved;
 
 use super::KEPT_SETTINGS;
+use super::cron_jobs::ScheduledJob;
 use crate::block_on;
 use crate::containers::command_line;
 use crate::error::{Result, about, refuse};
@@ -31,8 +32,7 @@ pub(super) struct Installed {
     pub(super) project: Option<Project>,
     /// The programs that the agent launches by their commands: a name for each, and the command.
     pub(super) programs: Vec<(String, String)>,
-    /// The scheduled jobs: a name for each, and the last word of its command, which is a crontab line's script.
-    pub(super) jobs: Vec<(String, String)>,
+    pub(super) jobs: Vec<ScheduledJob>,
     pub(super) retired: Vec<Retire>,
     pub(super) web_server: Option<ReturnPorts>,
     /// What the operator should know in any case.
@@ -55,11 +55,10 @@ impl Installed {
                 |error: std::io::Error| refuse(error.to_string(), "then repeat the command");
             block_on(compose.check_release(&[]))?.map_err(refused)?;
         }
-        let scheduled = settings
-            .jobs
-            .iter()
-            .filter(|(_, job)| job.schedule.is_some());
-        let script = |words: &[String]| words.last().cloned().unwrap_or_default();
+        let mut jobs = Vec::new();
+        for (name, job) in &settings.jobs {
+            jobs.extend(ScheduledJob::of(name, job)?);
+        }
         let data_dir =
             std::path::absolute(&settings.node.data_dir).map_err(about(&settings.node.data_dir))?;
         let retired = retired(node, data_dir.clone(), role);
@@ -78,9 +77,7 @@ impl Installed {
             accounts,
             project: compose.as_ref().map(|it| project(settings, it)),
             programs: programs(settings),
-            jobs: scheduled
-                .map(|(name, job)| (name.clone(), script(job.command.words())))
-                .collect(),
+            jobs,
             notes: notes(settings, &data_dir, role),
             retired,
             web_server: crate::public::install::return_ports(settings)?,

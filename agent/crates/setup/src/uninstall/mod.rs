@@ -2,10 +2,12 @@
 //!
 //! - `role`: decides whether the host becomes the plain server, or is a standby that must start nothing.
 //! - `installed`, `traces`: what the settings and the host show of a set-up, for what the journal lacks.
+//! - `cron_jobs`: the crontabs for the jobs whose lines only another host had.
 //! - `departure`: tells the cluster that a standby is gone for good.
 //! - `kept`: the settings that a later `init` takes up again.
 //! - `outcome`: checks that the plain server's units keep running.
 
+mod cron_jobs;
 pub mod departure;
 mod installed;
 mod kept;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::cron_jobs::ScheduledJob;
 use super::*;
 use crate::host::Enablement;
 use crate::host::recorded::{RecordedHost, State};
@@ -183,6 +184,38 @@ fn a_crontab_that_was_edited_since_keeps_the_edits() {
     uninstall(&mut host, Some(&installed), Role::Writer).unwrap();
     let (content, _) = &host.state.files[Path::new(CRONTAB)];
     assert!(content.starts_with(b"# new\nMAILTO=root\n*/5 "));
+}
+
+#[test]
+fn a_job_whose_line_only_another_host_had_goes_to_cron_on_the_writer() {
+    let (host, mut installed) = installed(nginx_site());
+    let job = |name: &str, command: &str| ScheduledJob {
+        name: name.to_owned(),
+        command: Some(command.to_owned()),
+        crontab: Some(format!("@daily shop {command}\n")),
+    };
+    let written = |host: &RecordedHost| {
+        let file = host.state.files.get(Path::new("/etc/cron.d/shop-2"));
+        file.map(|(content, _)| String::from_utf8(content.clone()).unwrap())
+    };
+    installed.jobs = vec![job("shop", "send-invoices")];
+    // The host's own line has no job, so it may be this job's earlier form.
+    let mut changed = host.clone();
+    uninstall(&mut changed, Some(&installed), Role::Writer).unwrap();
+    assert_eq!(written(&changed), None);
+
+    let mut joined = host;
+    joined.state.files.remove(Path::new(SERVICE_JOURNAL));
+    joined.add_file(CRONTAB, "# Another file has the job's name.\n");
+    let mut standby = joined.clone();
+    uninstall(&mut standby, Some(&installed), Role::Standby).unwrap();
+    assert_eq!(written(&standby), None);
+
+    joined.add_file(CONFIG, "[jobs.shop]\nschedule = \"@daily\"\n");
+    uninstall(&mut joined, Some(&installed), Role::Writer).unwrap();
+    assert_eq!(written(&joined).unwrap(), "@daily shop send-invoices\n");
+    let (kept, _) = &joined.state.files[Path::new(KEPT_SETTINGS)];
+    assert!(!String::from_utf8_lossy(kept).contains("@daily"));
 }
 
 #[test]

@@ -9,20 +9,22 @@ use std::path::{Path, PathBuf};
 use basic_os::atomic::directory_of;
 
 use super::KEPT_SETTINGS;
+use super::cron_jobs::ScheduledJob;
 use super::installed::Installed;
 use crate::error::Result;
 use crate::host::{Enablement, Host, Kind};
 use crate::inspect::marks::dumps_database;
 use crate::steps::{
     Barrier, CRONTAB_PREFIX, CommentOut, EnableAgent, Entry, MaskUnits, MaskedUnit, Role, Saved,
-    Stage, Step, TakeUnits, TakenUnit, Task, WriteFile,
+    Stage, Step, TakeUnits, TakenUnit, Task, WriteCrontab, WriteFile,
 };
 use crate::systemd::installation::{NEEDRESTART_FILE, OWN_BINARY, OWN_UNIT, OWN_UNIT_HEADER};
 use crate::systemd::server_package::{self, FROZEN};
 use crate::systemd::service::{DROP_IN, daemon_reload};
 
 const UNITS_DIR: &str = "/etc/systemd/system";
-const CRONTAB_DIRS: [&str; 3] = ["/etc/cron.d", "/var/spool/cron/crontabs", "/var/spool/cron"];
+const CRON_D: &str = "/etc/cron.d";
+const CRONTAB_DIRS: [&str; 3] = [CRON_D, "/var/spool/cron/crontabs", "/var/spool/cron"];
 /// The agent's own files: where each is, how it begins, and when a set-up writes it.
 const OWN_FILES: [(&str, &str, Stage); 4] = [
     (OWN_UNIT, OWN_UNIT_HEADER, Stage::Preparation),
@@ -182,21 +184,27 @@ impl Search<'_> {
                 }
             }
         }
-        // A job has its line's command after `umask 022; `, without cron's escapes.
-        let runs = |line: &CommentOut, script: &str| {
-            let command = script.strip_prefix("umask 022; ");
-            command.is_some_and(|it| line.text.replace("\\%", "%").contains(it))
+        let runs = |line: &CommentOut, job: &ScheduledJob| {
+            let command = job.command.as_ref();
+            command.is_some_and(|command| line.text.replace("\\%", "%").contains(command))
         };
+        let has_job = |line: &CommentOut| installed.jobs.iter().any(|job| runs(line, job));
+        // A line without a job may be the earlier form of any job, which would then run twice.
+        let may_write = self.role == Role::Writer && commented.iter().all(has_job);
         let mut returning = Vec::new();
-        for (name, script) in &installed.jobs {
-            if commented.iter().any(|line| runs(line, script)) {
+        for job in &installed.jobs {
+            let name = &job.name;
+            if commented.iter().any(|line| runs(line, job)) {
+                returning.push(name.clone());
+            } else if let Some(text) = job.crontab.as_ref().filter(|_| may_write) {
+                self.write_crontab(name, text)?;
                 returning.push(name.clone());
             } else {
-                self.note_for_writer(format!("the job {name} no longer runs, because it comes from no crontab line of this host. To keep it, hand the writer's role to the host that had the line first, or copy the line from there afterwards"));
+                self.note_for_writer(format!("the job {name} no longer runs, because it matches no crontab line of this host, and none can be written for it. Its settings stay in {KEPT_SETTINGS}"));
             }
         }
-        for step in commented {
-            if !installed.jobs.iter().any(|(_, script)| runs(&step, script)) {
+        for step in commented.iter().cloned() {
+            if !has_job(&step) {
                 self.note_for_writer(format!(
                     "the crontab line {}:{} runs again, although its job has been removed or changed",
                     step.file.display(),
@@ -208,6 +216,39 @@ impl Search<'_> {
             }
         }
         Ok(returning)
+    }
+
+    /// The file gets the job's name, from which a later set-up names the job again.
+    fn write_crontab(&mut self, name: &str, text: &str) -> Result<()> {
+        // Debian's cron skips a file with a dot in its name.
+        let stem = name.replace('.', "-");
+        let mut path = Path::new(CRON_D).join(&stem);
+        for number in 2.. {
+            let is_planned = |entry: &Entry| matches!(&entry.step, Step::WriteCrontab(step) if step.path == path);
+            let is_free = self
+                .host
+                .read(&path)?
+                .is_none_or(|(content, _)| content == text.as_bytes());
+            if is_free && !self.entries.iter().any(is_planned) {
+                break;
+            }
+            path = Path::new(CRON_D).join(format!("{stem}-{number}"));
+        }
+        let is_cron_installed = self.host.look("/usr/sbin/cron".as_ref())?.is_some()
+            || self.host.look("/usr/sbin/crond".as_ref())?.is_some();
+        let advice = if is_cron_installed {
+            ""
+        } else {
+            ". This host has no cron, so install it"
+        };
+        self.notes.push(format!("{} runs the job {name} from now on. Debian's cron reads its schedule in this host's time zone{advice}", path.display()));
+        let step = WriteCrontab {
+            job: name.to_owned(),
+            path,
+            text: text.to_owned(),
+        };
+        self.add(Stage::App, Step::WriteCrontab(step));
+        Ok(())
     }
 
     fn units(&mut self, installed: &Installed) -> Result<()> {

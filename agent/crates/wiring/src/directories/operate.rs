@@ -100,6 +100,14 @@ impl Operator {
         report
     }
 
+    /// The nodes that have not carried a command out, also those that are stopped.
+    pub fn lacking(&self, report: &DirectoryReport) -> Vec<String> {
+        let others = database::others(&self.cluster, &self.records).into_keys();
+        let stopped = others.filter(|node| report.nodes.iter().all(|it| it.node != *node));
+        let failed = report.nodes.iter().filter(|it| it.error.is_some());
+        stopped.chain(failed.map(|it| it.node.clone())).collect()
+    }
+
     async fn call_all(&self, command: &Command, limit: Duration) -> DirectoryReport {
         let (own, others) = (
             &self.cluster.identity().id,

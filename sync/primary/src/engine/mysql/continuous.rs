@@ -19,6 +19,9 @@ use crate::engine::{Engine as _, LOOPBACK, Session as _};
 
 const ENCRYPTED: &str = "SHOW GLOBAL VARIABLES WHERE variable_name IN ('encrypt_binlog', 'binlog_encryption') AND value = 'ON'";
 
+/// The continuous backup and the other backups prepare their base copies in the same directory.
+static COPYING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 /// A directory that is deleted when dropped, so also if the backup is cancelled.
 struct Disposable(Directory);
 
@@ -53,7 +56,8 @@ impl Mysql {
         (cursor.file, cursor.offset) = (file, offset.parse().map_err(invalid)?);
         cursor.log = session.observe().await?.received.unwrap_or_default();
         let Some(since) = since else {
-            self.write_copy(session, port, to).await?;
+            self.require_replayable_log(session).await?;
+            self.write_base_copy(session, port, to).await?;
             // The file's first event describes the format of the others.
             cursor.offset = 0;
             return Ok(Some(cursor));
@@ -88,8 +92,7 @@ impl Mysql {
         Ok(None)
     }
 
-    async fn write_copy(&self, session: &Connection, port: u16, to: Sink<'_>) -> Result<()> {
-        self.refuse_outside_files()?;
+    async fn require_replayable_log(&self, session: &Connection) -> Result<()> {
         if self.is_mariadb {
             // The replay needs it.
             self.tool("mariadb-binlog", "")?;
@@ -98,6 +101,17 @@ impl Mysql {
             let message = format!("the binary log cannot be replayed, because {setting} is on");
             return Err(Error::new(Code::Unsupported, message));
         }
+        Ok(())
+    }
+
+    pub(super) async fn write_base_copy(
+        &self,
+        session: &Connection,
+        port: u16,
+        to: Sink<'_>,
+    ) -> Result<()> {
+        self.refuse_outside_files()?;
+        let _turn = COPYING.lock().await;
         // mariadb-backup blocks commits while it writes, so its output must not wait for the storage either.
         let copy = Disposable(self.directory.base_copy());
         copy.0.delete()?;
@@ -163,7 +177,7 @@ async fn first_needed(
 }
 
 /// The bytes in a data directory, without the binary and relay logs.
-fn size(path: &Path) -> u64 {
+pub(super) fn size(path: &Path) -> u64 {
     let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
     let size = |entry: std::fs::DirEntry| match entry.metadata() {
         _ if (entry.file_name().as_encoded_bytes()).starts_with(b"basic-agent-") => 0,

@@ -10,6 +10,7 @@ mod continuous;
 mod copy;
 mod crash;
 mod gtid;
+mod memory;
 mod relay_log;
 mod replay;
 mod restore;

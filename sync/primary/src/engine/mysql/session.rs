@@ -22,7 +22,7 @@ use crate::engine::connection_limit::{self, ConnectionLimit};
 use crate::engine::guard::ConnectionKey;
 use crate::engine::logins::{self, Transport};
 use crate::engine::settings::{self, Rule};
-use crate::engine::{Maintenance, Observation, Session, advice, login_failed};
+use crate::engine::{Maintenance, Observation, Occasion, Session, advice, login_failed};
 
 /// A file with the GTIDs of a new copy, until the server has been told.
 pub(super) const COPY_POSITION: &str = "basic-agent-position";
@@ -426,6 +426,18 @@ impl Session for Connection {
             UNION SELECT 'row' FROM information_schema.innodb_trx \
             JOIN information_schema.processlist ON id = trx_mysql_thread_id WHERE trx_state = 'LOCK WAIT' AND time > 0";
         Ok(!self.column(sql).await?.is_empty())
+    }
+
+    /// Any stop empties MEMORY tables, also on one server.
+    async fn log_volatile_tables(&self, occasion: Occasion) -> Result<()> {
+        match occasion {
+            Occasion::Closed => self.log_memory_tables().await,
+            Occasion::Draining | Occasion::Stopping => Ok(()),
+        }
+    }
+
+    async fn restore_volatile_tables(&self) -> Result<()> {
+        Ok(())
     }
 
     async fn quiesce(&self) -> Result<bool> {

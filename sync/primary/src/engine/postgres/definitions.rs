@@ -9,25 +9,32 @@ use crate::engine::accounts::Account;
 use crate::engine::script::Definitions;
 
 impl Postgres {
-    async fn print(&self, program: &str, options: &[&str]) -> Result<String> {
+    async fn print(&self, program: &str, database: &str, options: &[&str]) -> Result<String> {
         let settings = "-c standard_conforming_strings=on -c role=none".to_owned();
         let tool = self.relay_client(program)?.args(options.iter().copied());
         let tool = tool.args(["--quote-all-identifiers", "--encoding=UTF8"]);
+        let tool = tool.variable("PGDATABASE", Some(database.to_owned()));
         tool.variable("PGOPTIONS", Some(settings)).run().await
     }
 
     pub(super) async fn read_accounts(&self) -> Result<Vec<Account>> {
-        let roles = self.print("pg_dumpall", &["--roles-only"]).await?;
+        let own = self.config.endpoint().name;
+        let roles = self.print("pg_dumpall", own, &["--roles-only"]).await?;
         Ok(accounts(&roles))
     }
 
     pub(super) async fn read_definitions(&self) -> Result<Definitions> {
-        let options = ["--create", "--schema-only", "--exclude-schema=*"];
-        let database = self.print("pg_dump", &options).await?;
         Ok(Definitions {
             accounts: self.read_accounts().await?,
-            database: about_database(&database, &identifier(self.config.endpoint().name)),
+            database: self.read_statements(self.config.endpoint().name).await?,
         })
+    }
+
+    /// See [`Definitions::database`].
+    pub(super) async fn read_statements(&self, database: &str) -> Result<Vec<(String, String)>> {
+        let options = ["--create", "--schema-only", "--exclude-schema=*"];
+        let script = self.print("pg_dump", database, &options).await?;
+        Ok(about_database(&script, &identifier(database)))
     }
 }
 

@@ -8,15 +8,14 @@ use std::process::Stdio;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::Postgres;
+use super::restore::{Target, USER_OBJECTS};
 use crate::Result;
-use crate::engine::script::Replacement;
 
-/// Prints `t` or `f`, for whether there are tables. Without a COMMIT, the end of the input undoes everything.
+/// Without a COMMIT, the end of the input undoes everything.
 const LOCK: &str = r"BEGIN; SET synchronous_commit = on; SET client_min_messages = error; SET standard_conforming_strings = on;
     SET lock_timeout = '30s';
     SELECT 'LOCK ' || string_agg(oid::regclass::text, ', ') || ' IN EXCLUSIVE MODE' FROM pg_class
         WHERE relkind IN ('r', 'p') AND relpersistence <> 't' AND oid >= 16384 \gexec
-    SELECT EXISTS (SELECT FROM pg_class WHERE relkind = 'r' AND relpersistence <> 't' AND oid >= 16384);
 ";
 /// Leaves what a new database has. Clients that wait for a table while they hold another would deadlock.
 const EMPTY: &str = r"\o /dev/null
@@ -33,8 +32,9 @@ const EMPTY: &str = r"\o /dev/null
 ";
 
 impl Postgres {
-    pub(super) async fn replace_in_place(&self, new: Replacement<'_>) -> Result<Vec<String>> {
-        let wanted = &new.wanted.unwrap_or(new.current).database;
+    pub(super) async fn replace_in_place(&self, new: Target) -> Result<Vec<String>> {
+        let wanted = &new.statements;
+        let current = self.read_statements("postgres").await?;
         let settings = wanted
             .iter()
             .filter(|(before, _)| before != "CREATE DATABASE");
@@ -52,13 +52,11 @@ impl Postgres {
             .take()
             .zip(psql.process.child.stdout.take());
         let (mut input, mut output) = pipes.ok_or_else(|| io::Error::other("psql has no pipes"))?;
-        let (saved, mut script, output) = (
-            new.saved,
-            tokio::fs::File::from_std(new.script),
-            &mut output,
-        );
+        let (saved, mut script, output) =
+            (&new.saved, tokio::fs::File::from_std(new.dump), &mut output);
         let feeding = async move {
-            input.write_all(LOCK.as_bytes()).await?;
+            let asking = format!("{LOCK}SELECT EXISTS ({USER_OBJECTS});\n");
+            input.write_all(asking.as_bytes()).await?;
             if output.read_u8().await? == b't' {
                 saved
                     .write(|file| self.dump_database("postgres", file))
@@ -73,7 +71,7 @@ impl Postgres {
         let (fed, loaded): (Result<()>, _) = tokio::join!(feeding, psql.finish());
         (loaded.and(fed)).map_err(|error| error.next("correct that, and repeat the restore"))?;
         let locale = "the encoding, locale and tablespace of the database postgres, which keeps this server's";
-        let differs = wanted.first() != new.current.database.first();
+        let differs = wanted.first() != current.first();
         Ok(differs.then(|| locale.to_owned()).into_iter().collect())
     }
 }

@@ -11,6 +11,7 @@ mod in_place;
 mod replay;
 mod restore;
 mod session;
+mod unlogged;
 mod unopened;
 
 use std::collections::BTreeMap;

@@ -8,17 +8,18 @@ use async_trait::async_trait;
 use basic_os::meter;
 use basic_sql::{Code, Error};
 use basic_writer::Confirmation;
+use tokio::sync::OnceCell;
 use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, Statement};
 
-use super::{Postgres, identifier, literal, standby_name, write_standbys};
+use super::{Postgres, identifier, literal, standby_name, unlogged, write_standbys};
 use crate::data::history::{Lineage, Log};
 use crate::engine::behavior::Behavior;
 use crate::engine::connection_limit::{self, ConnectionLimit};
 use crate::engine::logins::{self, Transport};
 use crate::engine::settings::{self, Product, Rule};
-use crate::engine::{Maintenance, Observation, Session, advice, login_failed};
+use crate::engine::{Commits, Maintenance, Observation, Occasion, Session, advice, login_failed};
 use crate::{Config, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -36,6 +37,15 @@ const OBSERVE: &str = "SELECT NOT standby, \
     EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep') \
     FROM (SELECT pg_is_in_recovery() AS standby, pg_last_wal_receive_lsn() AS received, \
     CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END AS applied) AS log";
+/// The snapshot is taken before the positions are read, so those include each commit that it shows.
+const COMMITS: &str = "SELECT pg_current_snapshot()::text, pg_current_wal_insert_lsn() <= pg_current_wal_flush_lsn(), \
+    EXISTS (SELECT FROM pg_stat_get_wal_senders() WHERE sync_priority > 0 AND flush_lsn >= pg_current_wal_insert_lsn()), \
+    EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) AS setting \
+    WHERE setting ~* '^synchronous_commit=(?!(on|true|yes|1|remote_apply)$)')";
+const WEAKENING_ROUTINES: &str = "SELECT oid FROM pg_proc \
+    WHERE oid >= 16384 AND concat(prosrc, proconfig) ~* 'synchronous_commit' LIMIT 1";
+/// A limit of -2 marks a database whose deletion was interrupted.
+const OPEN_DATABASES: &str = "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2";
 const OLDEST: &str = "SELECT ('x' || substr(name, 1, 8) || '00000000')::bit(64)::int8 \
     + ('x' || substr(name, 9))::bit(32)::int8 * pg_size_bytes(current_setting('wal_segment_size')) \
     FROM (SELECT min(substr(name, 9) COLLATE \"C\") AS name FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$') AS first";
@@ -62,7 +72,7 @@ const OTHER_COLLATIONS: &str = "SELECT datname FROM pg_database \
     WHERE NOT datistemplate AND datname <> 'postgres' AND datcollversion <> pg_database_collation_actual_version(oid) LIMIT 20";
 pub(super) const DATABASES: &str =
     "SELECT datname FROM pg_database WHERE NOT datistemplate AND datname <> 'postgres'";
-pub(super) const TABLES: &str =
+const TABLES: &str =
     "SELECT oid::regclass FROM pg_class WHERE relkind = 'r' AND oid >= 16384 AND relpersistence =";
 
 type QueryResult<T> = std::result::Result<T, tokio_postgres::Error>;
@@ -73,6 +83,7 @@ pub(super) struct Connection {
     port: u16,
     client: Client,
     observe: Statement,
+    commits: OnceCell<Statement>,
 }
 
 impl Connection {
@@ -93,6 +104,7 @@ impl Connection {
         }
         Ok(Self {
             observe: client.prepare(OBSERVE).await?,
+            commits: OnceCell::new(),
             engine: engine.clone(),
             host: host.to_owned(),
             port,
@@ -272,6 +284,34 @@ impl Session for Connection {
         .await
     }
 
+    async fn commits(&self) -> Result<Commits> {
+        let prepare = || self.client.prepare(COMMITS);
+        let statement = self.commits.get_or_try_init(prepare).await?;
+        let row = self.client.query_one(statement, &[]).await?;
+        Ok(Commits {
+            ended: row.get(0),
+            are_flushed: row.get(1),
+            are_confirmed: row.get(2),
+            has_weak_defaults: row.get(3),
+        })
+    }
+
+    /// The server flushes its log only for the commit of a transaction that has written to it.
+    async fn flush(&self) -> Result<()> {
+        let sql = "SELECT pg_logical_emit_message(true, 'basic-agent', '')";
+        self.column(sql).await.map(drop)
+    }
+
+    async fn may_weaken_commits(&self) -> Result<bool> {
+        for database in self.column(OPEN_DATABASES).await? {
+            let client = connect(&self.engine.config, &self.host, self.port, &database).await?;
+            if !column(&client, WEAKENING_ROUTINES).await?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(self.commits().await?.has_weak_defaults)
+    }
+
     async fn reload(&self) -> Result<()> {
         self.engine.follow_rules(&self.client).await?;
         self.column("SELECT pg_reload_conf()").await.map(drop)
@@ -296,6 +336,24 @@ impl Session for Connection {
             WHERE xact_start < now() - interval '1 s' AND locktype <> 'advisory' \
             AND (NOT granted OR locktype = 'relation' AND mode = 'AccessExclusiveLock') LIMIT 1";
         Ok(!self.column(sql).await?.is_empty())
+    }
+
+    async fn log_volatile_tables(&self, occasion: Occasion) -> Result<()> {
+        for database in self.column(unlogged::DATABASES).await? {
+            let client = connect(&self.engine.config, &self.host, self.port, &database).await?;
+            // Later on, the server's shutdown sends the rest of the log.
+            unlogged::make_logged(&client, occasion == Occasion::Draining).await?;
+        }
+        Ok(())
+    }
+
+    async fn restore_volatile_tables(&self) -> Result<()> {
+        let mut outcome = Ok(());
+        for database in self.column(unlogged::MARKED_DATABASES).await? {
+            let client = connect(&self.engine.config, &self.host, self.port, &database).await?;
+            outcome = outcome.and(unlogged::make_unlogged(&client).await);
+        }
+        outcome
     }
 
     async fn quiesce(&self) -> Result<bool> {
@@ -350,7 +408,7 @@ impl Session for Connection {
     async fn warnings(&self) -> Result<Vec<Error>> {
         let unlogged = advice(
             &self.unlogged_tables().await?,
-            "unlogged tables are empty after a change of writer",
+            "unlogged tables are empty after a crash or a failover",
             "if their rows matter, run ALTER TABLE ... SET LOGGED",
         );
         let tablespaces = advice(
@@ -359,13 +417,6 @@ impl Session for Connection {
                 .await?,
             "a node that has a copy of these tablespaces cannot get a new one by itself",
             "move their tables to the default tablespace, or empty a node's tablespace directories when it needs a copy",
-        );
-        let local = "SELECT concat_ws(' in ', nullif(setrole, 0)::regrole, (SELECT datname FROM pg_database WHERE oid = setdatabase)) \
-            FROM pg_db_role_setting WHERE array_to_string(setconfig, ',') ~* 'synchronous_commit=(off|false|no|0|local|remote_write)'";
-        let local = advice(
-            &self.column(local).await?,
-            "synchronous_commit is lowered for these roles or databases, so a failover can lose their commits",
-            "run ALTER ROLE or ALTER DATABASE ... RESET synchronous_commit",
         );
         let slots = advice(
             &self.column("SELECT slot_name FROM pg_replication_slots WHERE NOT temporary").await?,
@@ -391,7 +442,6 @@ impl Session for Connection {
             unlogged,
             collations,
             tablespaces,
-            local,
             slots,
             silencers,
             archiving,
@@ -408,18 +458,15 @@ impl Session for Connection {
 
     async fn used_databases(&self) -> Result<BTreeSet<String>> {
         let mut names = self.databases().await?;
-        let tables = format!("{TABLES} ANY ('{{p,u}}') LIMIT 1");
-        if !self.column(&tables).await?.is_empty() {
+        if !self.column(super::restore::USER_OBJECTS).await?.is_empty() {
             names.insert("postgres".to_owned());
         }
         Ok(names)
     }
 
     async fn extensions(&self) -> Result<BTreeSet<String>> {
-        const OPEN: &str =
-            "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate";
         let mut names = BTreeSet::new();
-        for database in self.column(OPEN).await? {
+        for database in self.column(OPEN_DATABASES).await? {
             let client = connect(&self.engine.config, &self.host, self.port, &database).await?;
             names.extend(
                 column(

@@ -133,7 +133,7 @@ impl Replica {
                 let message = "it has no key and the writer is not fenced, so equal rows that two nodes insert at once merge into one";
                 Error::new(Code::Advice, message)
                     .table(&table.label())
-                    .next("set [database] require_majority = true, or give the table a key")
+                    .next("remove [database] writes = anywhere, or give the table a key")
             })
     }
 }

@@ -17,7 +17,7 @@ use super::server::Moved;
 /// The name of the agent's own file among those of nginx or Apache.
 pub const DROP_IN: &str = "basic-agent.conf";
 const HEADER: &str = "# Written by basic-agent, whose proxy has ports 80 and 443 and passes the requests on.\n\
-    # `basic-agent configure --public` replaces this file, and `basic-agent uninstall` deletes it.\n";
+    # `basic-agent configure --public=proxy` replaces this file, and `basic-agent uninstall` deletes it.\n";
 /// It replaces the wildcard address of IPv4, and the proxy connects to it.
 const LOOPBACK: &str = "127.0.0.1";
 /// It replaces that of IPv6. A server refuses the same address twice, and a host may lack `::1`.

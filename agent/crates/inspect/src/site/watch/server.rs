@@ -287,13 +287,13 @@ impl ServerWatch {
         findings.extend(seen.outdated.first().map(|file| {
             Finding::warning(Kind::SiteUnreadable, format!("a change of {} on {node} has no effect yet", file.display()))
                 .cause("the sites include the agent's copy of that file, and an edit or an upgrade has changed one of the two")
-                .next("make the change in the original on the writer, and run `sudo basic-agent configure --public` there")
+                .next("make the change in the original on the writer, and run `sudo basic-agent configure --public=proxy` there")
         }));
         findings.extend(configuration.public_listens().first().filter(|_| self.settings.public.server.is_some()).map(|(port, listen)| {
             Finding::warning(Kind::PortTaken, format!("{name} on {node} is configured for port {port}, which belongs to the proxy"))
                 .cause("it cannot bind that port, so its next reload has no effect, and its next start fails")
                 .evidence(format!("{} has `listen {}`", listen.file.display(), listen.word(0)))
-                .next("make the change on the writer, and run `sudo basic-agent configure --public` there, which moves the port and copies the site to all hosts")
+                .next("make the change on the writer, and run `sudo basic-agent configure --public=proxy` there, which moves the port and copies the site to all hosts")
         }));
         findings
             .into_iter()
