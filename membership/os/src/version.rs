@@ -1,27 +1,17 @@
-//! The version of the running program.
-//!
-//! It is not the crates' version. Cargo takes 0.2 for incompatible with 0.1, so the crates stay at 0.1 for as long as a
-//! program that was written against one of their releases still builds.
+//! The version of the running program: the workspace's version, and the commit of a release build.
 
 use std::sync::OnceLock;
 
-/// The number of this release, as a literal.
-#[doc(hidden)]
-#[macro_export]
-macro_rules! release {
-    () => {
-        "0.2.0"
-    };
-}
+const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 static VERSION: OnceLock<String> = OnceLock::new();
 
 /// Adds the commit to the version. The binary calls this first, so that a new commit rebuilds no other crate.
 pub fn set_commit(commit: &str) {
-    VERSION.get_or_init(|| format!("{}+{commit}", release!()));
+    VERSION.get_or_init(|| format!("{RELEASE}+{commit}"));
 }
 
 /// The release, with the commit as build metadata if that is known: `0.2.0+1a2b3c4d`.
 pub fn current() -> &'static str {
-    VERSION.get().map_or(release!(), String::as_str)
+    VERSION.get().map_or(RELEASE, String::as_str)
 }

@@ -18,7 +18,7 @@ pub use client::{Client, Error, SetupError, tls};
 pub use reqwest::{RequestBuilder, Url};
 
 /// The `User-Agent` of every request.
-pub const USER_AGENT: &str = concat!("basic-agent/", basic_os::release!());
+pub const USER_AGENT: &str = concat!("basic-agent/", env!("CARGO_PKG_VERSION"));
 
 /// Sends one HTTP/1.1 request on `stream` and returns the response head. The caller sets the timeout.
 pub async fn exchange<B>(
