@@ -98,7 +98,6 @@ impl Balancer {
     }
 
     /// Makes new requests wait for a bounded time, because the only endpoint that could serve them is restarting.
-    #[doc(hidden)]
     pub fn set_holding(&self, is_holding: bool) {
         self.shared.is_holding.store(is_holding, Ordering::Release);
     }
@@ -177,7 +176,6 @@ impl Balancer {
     }
 
     /// The age of the oldest request to `id` whose upload or download has moved since the last call, or zero.
-    #[doc(hidden)]
     pub fn take_transfer_age(&self, id: &EndpointId) -> Duration {
         let roster = self.lock_roster();
         let take = |entry: &Arc<Entry>| entry.learned.transfer_age_ms.swap(0, Ordering::Relaxed);

@@ -40,7 +40,6 @@ impl ErrorPage {
     }
 
     /// The page of the maintenance mode, for a caller that responds without the proxy.
-    #[doc(hidden)]
     pub fn maintenance_html(&self) -> String {
         self.render(&[
             ("{{status}}", "503"),

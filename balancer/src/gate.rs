@@ -33,7 +33,6 @@ pub trait ResponseGate: Debug + Send + Sync {
 ///
 /// The connection raises it before it returns bytes that may follow a change that is not replicated. Clones share it.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ChangeFlag(Arc<AtomicBool>);
 
 impl ChangeFlag {
@@ -61,14 +60,12 @@ pub trait WriteGate: Debug + Send + Sync {
     }
 
     /// Why a request must not be sent to this writer yet. It then waits as it does for an unreachable one.
-    #[doc(hidden)]
     fn delay(&self, writer: &EndpointId) -> Option<String> {
         let _ = writer;
         None
     }
 
     /// The web server that is asked for a static file if no app may serve a read.
-    #[doc(hidden)]
     fn file_server(&self) -> Option<&EndpointId> {
         None
     }

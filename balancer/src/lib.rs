@@ -67,13 +67,10 @@ pub use error::{BindError, StartError};
 pub use error_page::ErrorPage;
 pub use gate::{ChangeFlag, GateFuture, ResponseGate, WriteGate, WritePermit};
 pub use health::EjectionReason;
-#[doc(hidden)]
 pub use own_responses::{JsonSource, OwnResponses};
 pub use preference::{Preference, UnknownPreference};
 pub use proxy::{AffinityKeys, Drained, Proxy, Reconfigure, RunningProxy};
-#[doc(hidden)]
 pub use proxy::{ClientFilter, Https, Ports, Site, Spool, UntrustedForwarder};
-#[doc(hidden)]
 pub use resources::{Claim, Resource, ResourceBudget, ResourceUsage, Share};
 pub use retry::BudgetConfig;
 pub use routes::{Access, HashKey, Repeat, RouteConfig, Routes, SpreadRule, UnknownHashKey};
@@ -81,7 +78,6 @@ pub use snapshot::EndpointSnapshot;
 pub use spans::{RequestSpan, RequestTracer, TraceContext};
 pub use split::Split;
 pub use strategy::{Spread, Strategy, UnknownStrategy};
-#[doc(hidden)]
 pub use target::Entrance;
 pub use target::{Connect, Connecting, ConnectingFlagged, HttpVersion, Stream, Target, Way};
 pub use tls::ServerTls;

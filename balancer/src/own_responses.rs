@@ -7,13 +7,11 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 
 /// Produces a JSON document. It runs on a worker's thread, so it must not wait.
-#[doc(hidden)]
 pub type JsonSource = Arc<dyn Fn() -> String + Send + Sync>;
 
 /// The documents with which a proxy responds to safe requests, by the paths of their routes. Clones share them, and
 /// a change applies to the next request.
 #[derive(Clone, Default)]
-#[doc(hidden)]
 pub struct OwnResponses(Arc<ArcSwap<BTreeMap<String, JsonSource>>>);
 
 impl OwnResponses {

@@ -62,7 +62,6 @@ impl ProbeConfig {
 
 /// What a check sends and accepts.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ProbeOptions {
     /// Send no request: an app that accepts the connection is healthy.
     pub connect_only: bool,
@@ -136,7 +135,6 @@ enum CheckError {
 }
 
 /// What the agent's own requests have in their `User-Agent`.
-#[doc(hidden)]
 pub const PROBE_AGENT: &str = "basic-agent-probe";
 
 /// How long a check goes on reading a body that it does not need. Many apps log an error if the client leaves early.
@@ -145,7 +143,6 @@ const BODY_TIME_MAX: Duration = Duration::from_millis(20);
 /// Why [`request_once`] or the check of its status failed.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-#[doc(hidden)]
 pub struct FailedCheck(CheckError);
 
 impl FailedCheck {
@@ -162,7 +159,6 @@ impl FailedCheck {
 
 /// Makes one request, for a caller that has its own timeout and judges the response itself. There is no response to judge
 /// if the check only connects, or is a gRPC call.
-#[doc(hidden)]
 pub async fn request_once(
     config: &ProbeConfig,
     options: &ProbeOptions,
@@ -171,7 +167,6 @@ pub async fn request_once(
 }
 
 /// Whether a check with these settings is an ordinary HTTP request.
-#[doc(hidden)]
 pub fn is_http(config: &ProbeConfig, options: &ProbeOptions) -> bool {
     !options.connect_only && config.path.path() != call::METHOD
 }

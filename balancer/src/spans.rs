@@ -29,7 +29,6 @@ pub struct TraceContext {
 
 /// A sampled request.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct RequestSpan {
     /// Its own span, which the app receives as parent.
     pub context: TraceContext,

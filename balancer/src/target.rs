@@ -62,7 +62,6 @@ impl Target {
     }
 
     /// The target for requests of this entrance, if that is another one.
-    #[doc(hidden)]
     pub fn at(&self, entrance: &Entrance) -> Option<Target> {
         match self {
             Target::Via(way) => Arc::clone(&way.connect).at(entrance),
@@ -179,7 +178,6 @@ pub trait Connect: Send + Sync + 'static {
     }
 
     /// The server's listener for this entrance. `None` if it has only one.
-    #[doc(hidden)]
     fn at(self: Arc<Self>, entrance: &Entrance) -> Option<Target> {
         let _ = entrance;
         None
@@ -194,7 +192,6 @@ pub trait Connect: Send + Sync + 'static {
 /// How a client has reached the site.
 ///
 /// A web server has separate rules for HTTP and for HTTPS, so a request must reach it as it has reached the proxy.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entrance {
     /// Without TLS.

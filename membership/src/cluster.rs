@@ -252,7 +252,6 @@ impl Cluster {
     }
 
     /// Completes when the probe with this number arrives at the gossip port.
-    #[doc(hidden)]
     pub fn expect_probe(&self, number: u64) -> tokio::sync::oneshot::Receiver<()> {
         self.shared.journal.probes.expect(number)
     }
@@ -280,7 +279,6 @@ impl Cluster {
     }
 
     /// Waits until the directives include the removal of a node.
-    #[doc(hidden)]
     pub async fn until_any_removed(&self) {
         let mut directives = self.shared.directives.subscribe();
         let _ = directives

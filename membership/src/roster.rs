@@ -21,7 +21,6 @@ pub(crate) mod reconnector;
 mod store;
 pub(crate) mod writer;
 
-#[doc(hidden)]
 pub use store::read;
 
 /// Maximum number of nodes in the roster.

@@ -31,7 +31,6 @@ pub(crate) mod forge;
 pub(crate) mod inspect;
 pub mod keyring;
 pub mod large_frames;
-#[doc(hidden)]
 pub mod probes;
 mod replay;
 pub(crate) mod sealed;

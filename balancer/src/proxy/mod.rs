@@ -173,7 +173,6 @@ impl Proxy {
     }
 
     /// Limits the memory and the descriptors that clients can occupy. By default they are unlimited.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_resources(mut self, resources: Arc<ResourceBudget>) -> Self {
         self.resources = resources;
@@ -181,7 +180,6 @@ impl Proxy {
     }
 
     /// Receives request bodies into `spool` before forwarding them, if there is one.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_spool(mut self, spool: Option<Spool>) -> Self {
         self.spool = spool.map(Arc::new);
@@ -189,7 +187,6 @@ impl Proxy {
     }
 
     /// A handle to the ports for HTTP and HTTPS, which stays valid while the proxy runs.
-    #[doc(hidden)]
     pub fn ports(&self) -> Ports {
         self.ports.clone()
     }
@@ -200,7 +197,6 @@ impl Proxy {
     }
 
     /// A handle to the proxy's own responses, which stays valid while the proxy runs.
-    #[doc(hidden)]
     pub fn own_responses(&self) -> OwnResponses {
         self.own_responses.clone()
     }
@@ -332,7 +328,6 @@ pub struct Drained {
 
 impl RunningProxy {
     /// A client that seems to be a load balancer, but is not trusted.
-    #[doc(hidden)]
     pub fn untrusted_forwarder(&self) -> UntrustedForwarder {
         self.untrusted.clone()
     }

@@ -28,20 +28,17 @@ pub trait Site: fmt::Debug + Send + Sync {
     fn has_certificate(&self, host: &str) -> bool;
 
     /// Whether the servers have separate listeners for HTTP and HTTPS. The result must not change.
-    #[doc(hidden)]
     fn has_entrances(&self) -> bool {
         false
     }
 
     /// Whether those servers have a site with TLS for `host`, which is in lower case.
-    #[doc(hidden)]
     fn serves_tls(&self, host: &str) -> bool {
         let _ = host;
         true
     }
 
     /// The endpoint on which another ACME client answers its challenges, if there is one.
-    #[doc(hidden)]
     fn challenged(&self) -> Option<EndpointId> {
         None
     }

@@ -15,7 +15,6 @@ const MEMORY: Duration = Duration::from_secs(600);
 
 /// The last client whose `X-Forwarded-For` a proxy has replaced. Clones share it.
 #[derive(Clone, Debug, Default)]
-#[doc(hidden)]
 pub struct UntrustedForwarder(Arc<Mutex<Option<Seen>>>);
 
 #[derive(Debug)]

@@ -86,7 +86,6 @@ pub fn name_of(user: u32) -> io::Result<Option<String>> {
 }
 
 /// Like [`name_of`], for the accounts of `/etc/passwd` alone. It starts no program.
-#[doc(hidden)]
 pub fn local_name_of(user: u32) -> Option<String> {
     local_users().name(user).map(str::to_owned)
 }
@@ -113,7 +112,6 @@ pub fn connect_as(name: Option<&str>, socket: &fs::File) -> io::Result<UnixStrea
 ///
 /// `None` if only [`connect_as`] can do it: the account is not a local one whose groups are known, or the server's
 /// backlog is full.
-#[doc(hidden)]
 pub fn try_connect_as(name: &str, socket: &fs::File) -> io::Result<Option<UnixStream>> {
     let users = local_users();
     let Some(user) = users.id(name).filter(|id| users.name(*id) == Some(name)) else {

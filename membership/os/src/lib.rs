@@ -15,45 +15,27 @@
 //! It depends on none of our crates, and knows nothing of the cluster or the configuration. The tests in `boundary`
 //! fail if another crate starts a program or syncs a directory by itself.
 
-#[doc(hidden)]
 pub mod account;
-#[doc(hidden)]
 pub mod atomic;
-#[doc(hidden)]
 pub mod backoff;
 #[cfg(test)]
 mod boundary;
-#[doc(hidden)]
 pub mod capabilities;
 mod credentials;
-#[doc(hidden)]
 pub mod journal;
 pub mod lines;
-#[doc(hidden)]
 pub mod listeners;
-#[doc(hidden)]
 pub mod meter;
-#[doc(hidden)]
 pub mod pace;
-#[doc(hidden)]
 pub mod paths;
-#[doc(hidden)]
 pub mod pidfd;
 pub mod process;
-#[doc(hidden)]
 pub mod program;
-#[doc(hidden)]
 pub mod reserved;
-#[doc(hidden)]
 pub mod saved;
-#[doc(hidden)]
 pub mod shutdown;
 pub mod systemd;
-#[doc(hidden)]
 pub mod text;
-#[doc(hidden)]
 pub mod timer;
-#[doc(hidden)]
 pub mod unit;
-#[doc(hidden)]
 pub mod version;

@@ -1,7 +1,6 @@
 //! Splits a byte stream into lines.
 
 /// The longest line that is stored whole. One more byte is kept until then, as the sign of truncation.
-#[doc(hidden)]
 pub const LINE_BYTES_MAX: usize = 16 << 10;
 
 /// Splits chunks into lines in bounded memory, skipping the end of an overlong line.

@@ -114,7 +114,6 @@ pub fn release(address: SocketAddr) {
 }
 
 /// Closes the previous agent's sockets on this port, which another program is about to bind.
-#[doc(hidden)]
 pub fn release_port(port: u16) {
     with_store(|store| store.release_inherited(|address| address.port() == port));
 }

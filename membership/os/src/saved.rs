@@ -46,7 +46,6 @@ pub fn path(original: &Path) -> PathBuf {
 }
 
 /// Like [`path`], for data that may have acknowledged writes which the cluster lacks since an override of the voters.
-#[doc(hidden)]
 pub fn displaced_path(original: &Path) -> PathBuf {
     let mut path = original.to_owned().into_os_string();
     path.push(format!("{INFIX}{DISPLACED}{}", timestamp()));
@@ -54,7 +53,6 @@ pub fn displaced_path(original: &Path) -> PathBuf {
 }
 
 /// Whether [`displaced_path`] has named this copy.
-#[doc(hidden)]
 pub fn is_displaced(name: &str) -> bool {
     name.rsplit_once(INFIX)
         .is_some_and(|(_, rest)| rest.starts_with(DISPLACED))

@@ -18,7 +18,6 @@ pub fn notify(state: &str) {
 }
 
 /// Whether this process is a service of systemd, and can notify it.
-#[doc(hidden)]
 pub fn is_service() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
@@ -28,7 +27,6 @@ pub fn is_service() -> bool {
 ///
 /// The process asks for the watchdog itself. A line in the unit would not reach installed units, and would kill an
 /// earlier release after a downgrade.
-#[doc(hidden)]
 pub async fn feed_watchdog() {
     const DEFAULT_MICROSECONDS: u64 = 30_000_000;
     /// The process may outlive the future, as when it promotes a standby site.
@@ -66,7 +64,6 @@ pub(crate) fn notify_with(state: &str, descriptors: &[BorrowedFd<'_>]) {
 }
 
 /// The version of the installed systemd, such as 257. It blocks.
-#[doc(hidden)]
 pub fn version() -> io::Result<u32> {
     let output = Program::new("systemctl").arg("--version").run()?;
     let number = output.split_whitespace().nth(1);

@@ -65,7 +65,6 @@ impl Unit {
     }
 
     /// Like [`Unit::find`], which leaves the sockets out if systemd does not respond.
-    #[doc(hidden)]
     pub async fn try_find(name: &str) -> io::Result<Self> {
         Ok(Self::triggered_by(name, &query(name, "TriggeredBy").await?))
     }
@@ -217,7 +216,6 @@ impl Unit {
 }
 
 /// Kills a unit's processes, and does not wait until it has stopped.
-#[doc(hidden)]
 pub async fn request_kill(name: &str) {
     let unit = Unit {
         name: name.to_owned(),

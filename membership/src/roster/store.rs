@@ -93,7 +93,6 @@ pub(super) fn load(path: &Path, cluster: &ClusterName) -> Result<Roster, RosterE
 /// # Errors
 /// [`RosterError::Write`]. The file holds either the complete old or the complete new roster.
 /// The members in a stopped agent's file, which stays as it is.
-#[doc(hidden)]
 pub fn read(path: &Path) -> io::Result<Vec<RosterEntry>> {
     let (_, roster) = decode(&fs::read(path)?).map_err(io::Error::other)?;
     Ok(roster.iter().cloned().collect())

@@ -110,7 +110,6 @@ impl Voter {
     }
 
     /// When a majority of the voters is last known to have heard this node.
-    #[doc(hidden)]
     pub fn echoed(&self) -> Instant {
         *self.echoed.borrow()
     }

@@ -24,7 +24,6 @@ const SUBMISSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state that a node's store must work towards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Goal {
     /// Keep the data, and report it.
     #[default]
@@ -130,7 +129,6 @@ impl<P: Position> Election<P> {
     }
 
     /// When the next step is due, even if its arguments stay the same. `None` while no timeout is running.
-    #[doc(hidden)]
     pub fn deadline(&self) -> Option<Instant> {
         self.deadline
     }

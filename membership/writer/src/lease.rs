@@ -75,7 +75,6 @@ impl Lease {
 
     /// Limits the renewals by [`crate::Voter::echoed`], on which other nodes' [`Clearance::is_needless`] relies. Call it
     /// before each other call, with a value that was read before the quorum.
-    #[doc(hidden)]
     pub fn limit(&mut self, echoed: Instant) {
         self.renewal_max = Some(echoed + ECHO_DELAY);
     }
@@ -170,7 +169,6 @@ impl Clearance {
     }
 
     /// Whether the node's lease has certainly run out, because no node has heard it for longer than that lasts.
-    #[doc(hidden)]
     pub fn is_needless(&self, node: &str, quorum: &Quorum) -> bool {
         !self.has_responded && quorum.expired.contains(node)
     }

@@ -39,7 +39,6 @@ mod record;
 mod register;
 mod removal;
 mod report;
-#[doc(hidden)]
 pub mod simulation;
 mod standbys;
 mod store;
@@ -59,5 +58,4 @@ pub use report::{Health, Position, Report, Reports};
 pub use standbys::{Confirmation, STANDBYS_MAX};
 pub use store::Store;
 pub use threads::Threads;
-#[doc(hidden)]
 pub use threads::accept_for;

@@ -6,7 +6,6 @@ use crate::record::{Node, Phase, Record, Version};
 
 /// What one node knows about the record and its voters.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Quorum {
     /// This node.
     pub node: Node,

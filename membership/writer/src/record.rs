@@ -10,7 +10,6 @@ use crate::standbys::STANDBYS_MAX;
 /// One node with one data directory. A node that loses its directory gets a new id, and so inherits
 /// neither its vote nor its place among the standbys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Node {
     /// The node's name in the cluster.
     pub name: String,
@@ -36,7 +35,6 @@ pub struct Version {
 
 /// The writer, and the nodes that have every acknowledged write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Record {
     /// A proposal takes effect only if it directly follows the current version.
     pub version: Version,
@@ -51,7 +49,6 @@ pub struct Record {
 /// The stages of a term.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Phase {
     /// The writer is collecting the acknowledged writes. The standbys are still those of `former`.
     Fencing {
@@ -125,7 +122,6 @@ impl Version {
     }
 
     /// Whether this version's group has replaced another, as an override of the voters does.
-    #[doc(hidden)]
     pub fn follows_override(&self) -> bool {
         self.group.epoch > 0
     }

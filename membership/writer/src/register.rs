@@ -42,7 +42,6 @@ const FORMAT: u32 = 1;
 
 /// The other nodes, according to membership.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Members {
     /// The nodes that are running or have failed.
     pub expected: BTreeSet<String>,

@@ -13,7 +13,6 @@ pub trait Position: Clone {
 
 /// The roles that a node's data allows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Health {
     /// The node can take no role at the moment.
     #[default]
@@ -27,7 +26,6 @@ pub enum Health {
 /// One snapshot of a node. `version` and `position` must have been read together.
 #[derive(Clone, Debug, Default)]
 #[cfg_attr(test, derive(PartialEq))]
-#[non_exhaustive]
 pub struct Report<P> {
     /// The node's voter id, unless it cannot store the record.
     pub id: Option<u64>,

@@ -21,7 +21,6 @@ const LAG_MAX: Duration = Duration::from_secs(5);
 
 /// The nodes that must have a write before it is acknowledged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Confirmation {
     /// Each write is checked with [`crate::Election::is_durable`].
     #[default]

@@ -40,7 +40,6 @@ impl Threads {
     }
 
     /// One thread for every two cores, because a request costs a server more than it costs the server's relay.
-    #[doc(hidden)]
     pub fn for_relay(name: &'static str) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let count = NonZeroUsize::new(cores.div_ceil(2));
@@ -60,7 +59,6 @@ impl Threads {
 }
 
 /// Awaits `accepting`, and registers the socket that it creates with `runtime`.
-#[doc(hidden)]
 pub async fn accept_for<F: Future>(runtime: &Handle, accepting: F) -> F::Output {
     let mut accepting = pin!(accepting);
     poll_fn(|context| {

@@ -34,7 +34,6 @@ const FAILURES_LISTED: usize = 100;
 /// The result of restoring the files of a backup.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct FilesRestored {
     /// Files and links that were written.
     pub restored: u64,
@@ -86,7 +85,6 @@ pub(crate) struct Item {
 }
 
 /// Reads what a thread writes, and fails at the end if the thread did.
-#[non_exhaustive]
 pub struct Archive {
     pipe: PipeReader,
     writer: Option<JoinHandle<io::Result<Vec<Gap>>>>,
@@ -95,12 +93,10 @@ pub struct Archive {
     /// Descriptions of what the archive omits. Known once it has been read to its end.
     pub omitted: Vec<String>,
     /// The same, with the reasons.
-    #[doc(hidden)]
     pub gaps: Vec<Gap>,
 }
 
 /// Something that an archive omits.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub enum Gap {
     /// The operator has chosen to leave these files out.
@@ -181,7 +177,6 @@ impl Directories {
     }
 
     /// Like [`Directories::restore`], as the last part of a rollback that has already taken `elapsed`.
-    #[doc(hidden)]
     pub fn restore_after(
         &self,
         elapsed: Duration,

@@ -13,7 +13,6 @@ const VERSION: u32 = 2;
 
 /// The counts of the files that a check has read.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct ArchiveCheck {
     /// The files that match the hash in their node's index.
     pub matching: u64,

@@ -80,7 +80,6 @@ impl Directories {
     ///
     /// # Errors
     /// The same, or `store` fails. The output, `cursor` and `growth` must then be discarded.
-    #[doc(hidden)]
     pub fn write_references(
         &self,
         cursor: &mut FeedCursor,

@@ -25,7 +25,6 @@ const OMITTED_MAX: usize = 20;
 
 /// Where a stream of [`Directories::write_changes`] ends.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct FeedCursor {
     /// The id of each directory's feed, and the position in it.
     feeds: BTreeMap<String, (u64, u64)>,
@@ -158,7 +157,6 @@ impl ReplayedFiles {
     ///
     /// # Errors
     /// As [`Self::read`]. The files are then in between two states.
-    #[doc(hidden)]
     pub fn apply(&mut self, mut stream: impl BufRead, scratch: &Path) -> io::Result<()> {
         let files = &mut self.files;
         while !stream.fill_buf()?.is_empty() {
@@ -202,7 +200,6 @@ impl ReplayedFiles {
     ///
     /// # Errors
     /// A name is malformed, or a copy is missing.
-    #[doc(hidden)]
     pub fn set_databases(&mut self, databases: BTreeMap<String, PathBuf>) -> io::Result<()> {
         let database = |(name, path): (String, PathBuf)| {
             let (directory, key) = name.split_once('/').ok_or_else(codec::corrupt)?;
@@ -224,7 +221,6 @@ impl ReplayedFiles {
     }
 
     /// The sum of the files' sizes.
-    #[doc(hidden)]
     pub fn bytes(&self) -> u64 {
         let all = self.files.values().chain(self.databases.values());
         let size = |(_, content): &(Entry, Option<PathBuf>)| {

@@ -39,7 +39,6 @@ const FILE_POLL: Duration = Duration::from_millis(2);
 
 /// Where the changes of a request are when its response is released. A greater value is a worse outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-#[non_exhaustive]
 pub enum Outcome {
     /// On every serving node, or there were none.
     Replicated,

@@ -106,7 +106,6 @@ impl Tree {
 
 impl Directories {
     /// The live nodes that lack changes of this node, for which its responses have not waited.
-    #[doc(hidden)]
     pub fn lagging(&self) -> BTreeSet<String> {
         let members = self.0.members.borrow().clone();
         let mut lagging = BTreeSet::new();
@@ -130,7 +129,6 @@ impl Directories {
     }
 
     /// Waits until a node may have begun to lag. Only one task may call it.
-    #[doc(hidden)]
     pub async fn lag_begins(&self) {
         if self.0.trees.is_empty() {
             return std::future::pending().await;

@@ -72,18 +72,14 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 pub use added::{Added, OwnFiles, list_copy};
-#[doc(hidden)]
 pub use archive::Gap;
 pub use archive::{Archive, FilesRestored, SqliteAccess};
 pub use check::{ArchiveCheck, check_archive};
-#[doc(hidden)]
 pub use chunked::{ArchiveScanner, ChunkStore, Growth, StreamPart, plan_expansion};
 pub use continuous::{FeedCursor, ReplayedFiles};
 pub use databases::DatabasePaths;
 pub use hold::Outcome;
-#[doc(hidden)]
 pub use ignore::is_ignored;
-#[doc(hidden)]
 pub use mirror::{Mirror, Selection};
 pub use report::{DirectoryProblem, DirectoryReport, DirectoryStatus, NodeReport, ProblemKind};
 pub use verify::DirectoryCheck;
@@ -112,7 +108,6 @@ pub type Members = BTreeMap<String, Member>;
 
 /// Another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Member {
     /// Where [`Connect`] reaches it.
     pub address: SocketAddr,
@@ -144,7 +139,6 @@ impl Member {
 
 /// The settings of the replicated directories.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Config {
     /// The directories, by the names that match them between nodes.
     pub directories: BTreeMap<String, PathBuf>,
@@ -231,7 +225,6 @@ impl Directories {
     }
 
     /// Like [`Directories::open`]. With `sqlite`, archives include the SQLite files.
-    #[doc(hidden)]
     pub fn with_sqlite(
         config: &Config,
         connect: Connect,

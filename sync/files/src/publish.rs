@@ -24,7 +24,6 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 impl Directories {
     /// `None` if the other nodes have every file that has been closed here, which costs one system call for each
     /// directory. Otherwise the future ends once they have, or after 20 s.
-    #[doc(hidden)]
     pub fn publish(&self) -> Option<BoxFuture<'static, ()>> {
         if self.0.trees.iter().all(|tree| tree.is_published()) {
             return None;

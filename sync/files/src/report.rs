@@ -18,7 +18,6 @@ const DAY: u64 = 24 * 3600 * 1_000_000_000;
 /// The result of a command on every node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct DirectoryReport {
     /// In the order of their ids.
     pub nodes: Vec<NodeReport>,
@@ -31,7 +30,6 @@ pub struct DirectoryReport {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 #[schema(as = DirectoryNode)]
-#[non_exhaustive]
 pub struct NodeReport {
     /// The node's id.
     pub node: String,
@@ -51,7 +49,6 @@ pub struct NodeReport {
 /// One replicated directory on one node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct DirectoryStatus {
     /// The name by which the nodes match it.
     pub name: String,
@@ -83,7 +80,6 @@ pub struct DirectoryStatus {
 
 /// The paths of a directory that have one kind of problem.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct DirectoryProblem {
     /// What is wrong.
     pub kind: ProblemKind,
@@ -97,7 +93,6 @@ pub struct DirectoryProblem {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 #[schema(as = DirectoryProblemKind)]
-#[non_exhaustive]
 pub enum ProblemKind {
     /// The directory cannot be scanned.
     Unavailable,

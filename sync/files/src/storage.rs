@@ -62,7 +62,6 @@ impl Tree {
 
 impl Directories {
     /// Why the app cannot create files in one of the directories.
-    #[doc(hidden)]
     pub fn unwritable(&self) -> Option<String> {
         self.0
             .trees
@@ -72,7 +71,6 @@ impl Directories {
 
     /// Whether this node lacks other nodes' files because a file system has not taken them. Trouble with a single path
     /// does not count.
-    #[doc(hidden)]
     pub fn lacks_storage(&self) -> bool {
         let mut trees = self.0.trees.iter();
         trees.any(|tree| tree.has_problem(ProblemKind::Full) || tree.storage.lock().has_refused)

@@ -21,7 +21,6 @@ const CORRUPT_LISTED: usize = 100;
 /// The result of reading one directory on one node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct DirectoryCheck {
     /// The directory's name.
     pub name: String,

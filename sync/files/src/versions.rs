@@ -29,7 +29,6 @@ pub enum Kept {
 /// A former version of a file on one node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct KeptFile {
     /// Identifies it for a restore.
     pub id: String,

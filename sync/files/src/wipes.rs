@@ -60,7 +60,6 @@ const TIME_ERROR: i64 = 20_000_000;
 
 /// While it exists, a mass deletion may be a job's, and is replicated.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct RunningJob(Arc<Run>);
 
 #[derive(Debug)]

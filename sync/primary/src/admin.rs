@@ -84,7 +84,6 @@ pub async fn installed_version(config: Config) -> Result<String> {
 
 /// What a server's data directory holds.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct StoredData {
     /// It has a table of a user's.
     pub has_tables: bool,
@@ -440,7 +439,6 @@ impl Primary {
     ///
     /// # Errors
     /// If the server does not tell.
-    #[doc(hidden)]
     pub async fn has_lock_wait(&self) -> Result<bool> {
         if !self.0.config.has_server() {
             return match self.0.config.sqlite_file() {

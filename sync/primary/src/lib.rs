@@ -52,25 +52,18 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{sleep_until, timeout};
 
-#[doc(hidden)]
 pub use admin::{StoredData, installed_version, missing_extensions, stored_data, used_extensions};
 pub use admin::{examine, shell, uninstall};
 pub use backup::drill::{Checked, check_dump, check_sqlite};
-#[doc(hidden)]
 pub use backup::empty_server::try_server;
 pub use backup::released::{Rebuild, Replayed, replay};
-#[doc(hidden)]
 pub use backup::replay::Replay;
 pub use engine::log_stream::LogCursor;
-#[doc(hidden)]
 pub use engine::{logins, versions};
 pub use pages::Permit;
-#[doc(hidden)]
 pub use process::image::{Image, Mount};
 pub use process::server::{Launch, Launcher};
-#[doc(hidden)]
 pub use relay::container::Entrance;
-#[doc(hidden)]
 pub use state::status::HostReport;
 
 use self::relay::activity::Activity;
@@ -85,7 +78,6 @@ const TICK: Duration = Duration::from_millis(100);
 
 /// The settings of one node.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Config {
     /// This node's name.
     pub node: String,
@@ -269,13 +261,11 @@ impl Primary {
 
     /// Sets another way to the peer's [`Primary::serve`], for the relay's clients only. A standby's connection must be
     /// its own, because closing it fences the node.
-    #[doc(hidden)]
     pub fn set_client_connector(&self, connect: Connect) {
         self.0.connect_client.get_or_init(|| connect);
     }
 
     /// Makes the requests of this node's clients wait at `barrier`. Call it before the relay runs.
-    #[doc(hidden)]
     pub fn set_barrier(&self, barrier: basic_sql::Barrier) {
         self.0.barrier.get_or_init(|| barrier);
     }
@@ -355,7 +345,6 @@ impl Primary {
     }
 
     /// Like [`Primary::set_membership`], with what the agent knows about this node beyond its database.
-    #[doc(hidden)]
     pub fn set_candidacy(&self, membership: Membership, host: HostReport) {
         let members = has_left(&membership.others);
         self.update(|view| {
@@ -366,7 +355,6 @@ impl Primary {
     }
 
     /// Whether the writer has reported that this node lacks its latest files.
-    #[doc(hidden)]
     pub fn lags(&self) -> bool {
         self.view().lags
     }

@@ -7,7 +7,6 @@ use tokio::time::{Instant, timeout_at};
 const START_GRACE: Duration = Duration::from_secs(5);
 
 /// The clients that have connected during a restart are accepted at once, and must not be refused for that reason.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct StartGrace(Instant);
 

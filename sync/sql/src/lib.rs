@@ -41,7 +41,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use basic_sql_types::{DatabaseUrl, Endpoint};
-#[doc(hidden)]
 pub use basic_sql_types::{Omission, OmissionKind};
 pub use cluster::{
     Acknowledgement, Connect, Database, Failover, Joining, Link, LostValues, Member, Membership,
@@ -49,11 +48,9 @@ pub use cluster::{
     Topology, Transfer, Verification,
 };
 pub use cluster::{Backup, Restore, Restored, extract_dump};
-#[doc(hidden)]
 pub use cluster::{Barrier, Consent, Override};
 pub use dump::{copy_sqlite, replace_sqlite};
 pub use error::{Code, Error};
-#[doc(hidden)]
 pub use grace::StartGrace;
 pub use ownership::share_sqlite_files;
 pub use replica::{

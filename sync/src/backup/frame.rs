@@ -235,7 +235,6 @@ impl Frame {
     }
 
     /// The index of the further database whose dump this frame carries a chunk of, if any.
-    #[doc(hidden)]
     pub fn further_database(&self) -> Option<usize> {
         further_dump_index(&self.packed)
     }
@@ -244,7 +243,6 @@ impl Frame {
     ///
     /// # Errors
     /// [`BackupError::Content`].
-    #[doc(hidden)]
     pub fn further_dump(&self, index: usize) -> Result<Option<Vec<u8>>, BackupError> {
         let chunk = self.packed.get(8..);
         let chunk = chunk.filter(|_| self.further_database() == Some(index));

@@ -177,7 +177,6 @@ impl Backup {
     ///
     /// # Errors
     /// If the dump cannot be read, or the format has no room for that many.
-    #[doc(hidden)]
     pub fn attach_further_dump(
         &mut self,
         index: usize,

@@ -43,7 +43,6 @@ pub struct AccessIdentity {
 /// Whether a node's API is closed to the accounts of its host.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[doc(hidden)]
 pub struct AccessPolicy {
     /// Whether an ordinary account lacks full access.
     pub closed: bool,
@@ -53,7 +52,6 @@ pub struct AccessPolicy {
 
 /// Something that is open to other accounts of a host.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[doc(hidden)]
 pub struct AccessWarning {
     /// What is open.
     pub fact: String,
@@ -64,7 +62,6 @@ pub struct AccessWarning {
 /// A request to close or open the API of all nodes.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[doc(hidden)]
 pub struct NewAccessPolicy {
     /// Whether the API goes by the caller's account.
     pub closed: bool,
@@ -73,7 +70,6 @@ pub struct NewAccessPolicy {
 /// Which nodes have followed a [`NewAccessPolicy`].
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[doc(hidden)]
 pub struct AccessPolicyOutcome {
     /// The nodes whose API is closed.
     pub closed: Vec<String>,

@@ -71,21 +71,17 @@ pub enum ProcessState {
 /// An app's reason begins with this while requests for it must wait, as on a standby and after a launch.
 ///
 /// The metadata in gossip cannot gain a field. Earlier releases ignore the reason of a healthy app.
-#[doc(hidden)]
 pub const NOT_SERVING: &str = "not serving: ";
 
 /// After [`NOT_SERVING`], the reason of an app that a deployment has taken out of rotation begins with this.
-#[doc(hidden)]
 pub const BEING_UPDATED: &str = "being updated to ";
 
 /// The reason of an app that counts as unhealthy because of a service begins with this.
-#[doc(hidden)]
 pub const SERVICE_FAILS: &str = "its service ";
 
 /// Everything that the agents launch.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct AppList {
     /// The app of each node.
     pub nodes: Vec<AppProcess>,
@@ -96,7 +92,6 @@ pub struct AppList {
 /// The app, a service or a job on one node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ServiceProcess {
     /// The node's id.
     pub node: String,
@@ -136,7 +131,6 @@ impl ServiceProcess {
 /// The table that describes a launched process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum ServiceKind {
     /// `[app]`.
     App,
@@ -154,7 +148,6 @@ pub enum ServiceKind {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 #[schema(as = ServicePhase)]
-#[non_exhaustive]
 pub enum Phase {
     /// It is not meant to run on this node now.
     Stopped,
@@ -198,7 +191,6 @@ pub struct AppRestart {
 /// The scheduled backups of all nodes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ClusterBackupList {
     /// The nodes that have a schedule.
     pub nodes: Vec<NodeBackups>,
@@ -208,7 +200,6 @@ pub struct ClusterBackupList {
 
 /// A node and its scheduled backups.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct NodeBackups {
     /// The node's id.
     pub node: String,
@@ -249,7 +240,6 @@ pub struct BackupFile {
 /// One node's scheduled backups, with their settings. Times are in RFC 3339 format.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct BackupReport {
     /// Where they are stored.
     pub directory: String,
@@ -277,7 +267,6 @@ pub struct BackupReport {
 /// A time without gaps in the continuous backup.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct RestorableSpan {
     /// Its first second.
     pub from: String,
@@ -288,7 +277,6 @@ pub struct RestorableSpan {
 /// A failed attempt to take a scheduled backup.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct BackupFailure {
     /// When it failed.
     pub at: String,
@@ -299,7 +287,6 @@ pub struct BackupFailure {
 /// A scheduled backup, and what it lacks.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct KeptBackup {
     /// The file.
     #[serde(flatten)]
@@ -307,7 +294,6 @@ pub struct KeptBackup {
     /// What it lacks, in words; `null` if this node has no record of it.
     pub omitted: Option<Vec<String>>,
     /// The same, with the reasons. Only the agent that has listed the backup has them.
-    #[doc(hidden)]
     #[serde(skip)]
     pub omissions: Option<Vec<basic_sql_types::Omission>>,
 }

@@ -11,7 +11,6 @@ use crate::app_reason::{AppReason, Cause};
 
 /// One observation about a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct NodeCondition {
     /// What was observed.
     pub kind: ConditionKind,
@@ -27,7 +26,6 @@ pub struct NodeCondition {
 /// The kinds of conditions. Of two that weigh the same, the earlier one is named as the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum ConditionKind {
     /// Its agent does not respond.
     Unreachable,
@@ -101,7 +99,6 @@ pub enum ConditionKind {
 /// How an app fails. The same symptom on two writers in a row belongs to neither host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Symptom {
     /// Its process exits, or accepts no connections. A web server reports that with status 502.
     Down,
@@ -138,7 +135,6 @@ pub enum Duty {
 /// How well a node would do a duty. A greater rank is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Rank {
     /// It gets the duty only if no other node can have it.
     LastResort,
@@ -160,7 +156,6 @@ pub struct Candidacy {
 
 /// A node's conditions, and its rank as the next writer.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct NodeCandidacy {
     /// The node's id.
     pub node: String,

@@ -8,7 +8,6 @@ use utoipa::ToSchema;
 
 /// The cluster's databases and its writer, as one node sees them.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct DatabaseStatus {
     #[serde(flatten)]
     pub report: Report,
@@ -26,7 +25,6 @@ impl DatabaseStatus {
 /// What keeps a withheld row from being restored as it is.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Clashes {
     pub items: Vec<Clash>,
 }
@@ -43,7 +41,6 @@ pub struct SetWriter {
 /// Pauses automatic failover, or ends a pause.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct PauseFailover {
     /// How long the pause lasts from now, at most a day. 0 ends it.
     pub seconds: u32,

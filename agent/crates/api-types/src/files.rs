@@ -13,7 +13,6 @@ pub const FILE_MAX: usize = 512 * 1024;
 /// What is shown instead of a secret file.
 pub const MASK: &str = "********";
 /// As the `to` of a diff, the release to which a rollback returns.
-#[doc(hidden)]
 pub const PREVIOUS: &str = "previous";
 
 /// The name of a file. Its text form is `[TENANT/]NAMESPACE/NAME`.

@@ -6,7 +6,6 @@ use utoipa::ToSchema;
 /// The certificates that this node presents to clients.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct CertificateList {
     pub items: Vec<CertificateStatus>,
 }
@@ -14,7 +13,6 @@ pub struct CertificateList {
 /// One certificate. Times are in RFC 3339.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct CertificateStatus {
     /// The domain, or the setting that names the file.
     pub name: String,
@@ -29,7 +27,6 @@ pub struct CertificateStatus {
 /// Adds a domain to the cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct AddDomain {
     /// Add it even if a node is down or cannot listen on the ports.
     #[serde(default)]
@@ -41,7 +38,6 @@ pub struct AddDomain {
 /// A domain that was added or removed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct DomainChanged {
     pub domain: String,
     /// One sentence for each node that has not followed.
@@ -51,7 +47,6 @@ pub struct DomainChanged {
 /// Turns the maintenance mode on or off.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct SetMaintenance {
     pub enabled: bool,
     pub by: Option<String>,
@@ -61,7 +56,6 @@ pub struct SetMaintenance {
 /// The maintenance mode after a change.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct MaintenanceSet {
     pub enabled: bool,
     /// The nodes that have not confirmed it, because they are down, cut off or of an older version.

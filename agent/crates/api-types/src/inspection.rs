@@ -8,7 +8,6 @@ use crate::finding::Finding;
 /// What the last look at this node's app has found.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Inspection {
     /// When it was. `null` before the first, and on a witness.
     pub at: Option<String>,
@@ -31,7 +30,6 @@ pub struct Inspection {
 /// A place at which the app has files.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct InventoryEntry {
     /// A path of the host, or `SERVICE:PATH` for one in a container.
     pub place: String,
@@ -44,7 +42,6 @@ pub struct InventoryEntry {
 /// What becomes of the files at a place.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum InventoryClass {
     /// The cluster carries them.
     Replicated,
@@ -60,7 +57,6 @@ pub enum InventoryClass {
 
 impl InventoryEntry {
     /// An entry with these fields.
-    #[doc(hidden)]
     pub fn new(place: impl ToString, class: InventoryClass, reason: impl ToString) -> Self {
         Self {
             place: place.to_string(),

@@ -8,7 +8,6 @@ use crate::database::DatabaseStatus;
 /// The jobs in one node's settings.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct JobList {
     /// In the order of their names.
     pub jobs: Vec<Job>,
@@ -17,7 +16,6 @@ pub struct JobList {
 /// One job.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Job {
     /// The name of its table.
     pub name: String,
@@ -34,7 +32,6 @@ pub struct Job {
 /// One run of a job.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct JobRun {
     /// Where it ran.
     pub node: String,
@@ -55,7 +52,6 @@ pub struct JobRun {
 /// How a run ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum JobOutcome {
     /// It has not ended.
     Running,
@@ -79,7 +75,6 @@ pub enum JobOutcome {
 /// A job was started on demand.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct JobStarted {
     /// The writer.
     pub node: String,
@@ -87,7 +82,6 @@ pub struct JobStarted {
 
 /// The writer, with any topology or none.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct WriterStatus {
     /// Whether the responding node is the writer, and accepts writes.
     pub is_writer: bool,
@@ -118,7 +112,6 @@ impl WriterStatus {
 /// A request to move the writer by a vote.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Handover {
     /// The next writer. By default, the agent chooses an in-sync standby.
     pub node: Option<String>,
@@ -128,7 +121,6 @@ pub struct Handover {
 
 /// A completed handover.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct HandedOver {
     /// The node that accepts writes now.
     pub writer: String,

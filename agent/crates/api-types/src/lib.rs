@@ -10,21 +10,16 @@
 
 pub mod access;
 pub mod alerts;
-#[doc(hidden)]
 pub mod app_reason;
 pub mod audit;
 pub mod autopilot;
-#[doc(hidden)]
 pub mod candidacy;
-#[doc(hidden)]
 pub mod condition;
 pub mod data;
 pub mod database;
-#[doc(hidden)]
 pub mod deploy;
 pub mod event_kind;
 pub mod events;
-#[doc(hidden)]
 pub mod exact;
 pub mod files;
 pub mod finding;
@@ -41,7 +36,6 @@ pub mod migration;
 pub mod nodes;
 pub mod problem;
 pub mod proxy;
-#[doc(hidden)]
 pub mod public;
 pub mod quarantine;
 pub mod replication;

@@ -9,7 +9,6 @@ use crate::status::Disk;
 /// What the agents report about themselves.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct NodeList {
     pub nodes: Vec<NodeResources>,
     /// The nodes that are down, or whose version lacks this report.
@@ -19,7 +18,6 @@ pub struct NodeList {
 /// One agent and its host. A value that the system does not provide is null.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct NodeResources {
     pub node: String,
     /// The agent's version.

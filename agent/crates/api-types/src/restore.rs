@@ -60,7 +60,6 @@ pub enum RollbackStage {
 /// A request to roll the database server back to a data directory that `restore --at` has replayed on the agent's host.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct ServerRollback {
     /// The id of the replay.
     pub replay: String,
@@ -75,7 +74,6 @@ pub struct ServerRollback {
 
 /// A site that applies another one's continuous backup. Times are in RFC 3339 format.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct StandbySite {
     /// The directory or the URL of the backups.
     pub place: String,
@@ -99,7 +97,6 @@ pub struct StandbySite {
 /// A request to make a standby site the cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Promotion {
     /// Go on although the other site still stores its log, or the storage cannot be read.
     #[serde(default)]
@@ -110,7 +107,6 @@ pub struct Promotion {
 
 /// The result of restoring a snapshot of Redis.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct RedisRestored {
     /// The keys that were written. Those that have expired since are not.
     pub keys: u64,
@@ -122,7 +118,6 @@ pub struct RedisRestored {
 /// What a backup with a database or files says about itself.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct BackupNotes {
     /// The names of its directories.
     pub directories: Vec<String>,
@@ -132,7 +127,6 @@ pub struct BackupNotes {
     /// What it lacks, in words.
     pub omitted: Vec<String>,
     /// The same, with the reasons. An earlier release has stored none.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub omissions: Option<Vec<basic_sql_types::Omission>>,
     /// Its node's settings and secrets, as JSON. Only an encrypted, scheduled backup has them.
@@ -143,7 +137,6 @@ pub struct BackupNotes {
 /// Announces a restore that is about to change the cluster in several steps.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RestoreBegun {
     /// The backup or the time that is restored, in words. The agent keeps 200 characters.
     pub source: String,
@@ -151,7 +144,6 @@ pub struct RestoreBegun {
 
 /// Whether a restore was unfinished before the request.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct RestoreProgress {
     pub was_unfinished: bool,
 }

@@ -5,7 +5,6 @@ use utoipa::ToSchema;
 
 /// How safe the data is, as one node sees it. Times are in RFC 3339 format.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Safety {
     /// Why this node accepts no writes to the database, or else why visitors get no pages.
     pub outage: Option<String>,
@@ -50,7 +49,6 @@ pub struct Safety {
 /// What the site's visitors get.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[schema(as = safety::SiteState)]
 pub enum SiteState {
     /// An app serves them.
@@ -65,7 +63,6 @@ pub enum SiteState {
 
 /// A trial restore of the newest backup.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 #[schema(as = safety::Drill)]
 pub struct Drill {
     /// The node that ran it.
@@ -85,7 +82,6 @@ pub struct Drill {
 /// What the failure of a host would mean.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[schema(as = safety::Redundancy)]
 pub enum Redundancy {
     /// No acknowledged write to the database is lost, and another node takes over.
@@ -105,7 +101,6 @@ pub enum Redundancy {
 /// The state of the scheduled backups of all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[schema(as = safety::BackupState)]
 pub enum BackupState {
     /// They are on schedule, or the first is not yet late.

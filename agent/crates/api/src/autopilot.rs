@@ -37,7 +37,6 @@ pub fn routes(
 }
 
 /// Like [`routes`], for backups whose settings may change.
-#[doc(hidden)]
 pub fn routes_following(
     apps: Arc<Apps>,
     backups: CurrentBackups,

@@ -15,7 +15,6 @@ mod dashboard;
 mod data;
 mod database;
 mod databases;
-#[doc(hidden)]
 pub mod deploy;
 pub mod directories;
 pub mod discovery;
@@ -24,7 +23,6 @@ mod exported;
 mod extract;
 pub mod files;
 mod guard;
-#[doc(hidden)]
 pub mod handover;
 mod history;
 pub mod https;
@@ -42,12 +40,10 @@ mod operations;
 pub mod pause;
 mod problem;
 mod proxy;
-#[doc(hidden)]
 pub mod public;
 pub mod redirect;
 mod redis;
 mod replicas;
-#[doc(hidden)]
 pub mod restores;
 pub mod series;
 mod server;
@@ -94,7 +90,6 @@ use basic_agent_wiring::databases::Databases;
 use basic_agent_wiring::redis::RedisNode;
 use basic_directories::Directories;
 
-#[doc(hidden)]
 pub use access::LocalAccess;
 pub use listeners::Listeners;
 pub use replicas::Replicas;
@@ -213,7 +208,6 @@ impl Api {
     }
 
     /// Creates the API with features, and with the stores that its backups include besides the database.
-    #[doc(hidden)]
     pub fn with_stores(
         parts: Parts,
         monitor: Monitor,

@@ -164,7 +164,6 @@ impl Apps {
     }
 
     /// Like [`Apps::list`], with the services and jobs. A node of an earlier release reports none.
-    #[doc(hidden)]
     pub async fn list_all(&self) -> AppList {
         let asking = self
             .rpc
@@ -180,7 +179,6 @@ impl Apps {
     }
 
     /// Lets the app of this node, which is draining, finish the requests that other proxies have sent straight to it.
-    #[doc(hidden)]
     pub async fn finish_requests(&self, limit: Duration) {
         if !self.supervisor.is_running() {
             return;
@@ -196,7 +194,6 @@ impl Apps {
     }
 
     /// When all nodes stop together, lets the other nodes' apps finish their requests too.
-    #[doc(hidden)]
     pub async fn finish_all_requests(&self, limit: Duration) {
         let members = self.cluster.members();
         let present = members.iter().filter(|it| it.is_present());

@@ -92,7 +92,6 @@ pub(crate) struct ClusterParts {
 
 /// Where and how the app, the services and the jobs run.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Surroundings {
     pub(crate) unit: Option<String>,
     compose: Option<Arc<Compose>>,

@@ -83,7 +83,6 @@ enum State {
 
 /// Why a job was not started.
 #[derive(Debug, thiserror::Error, serde::Serialize, serde::Deserialize)]
-#[non_exhaustive]
 pub enum RunError {
     /// This node's settings lack it.
     #[error("there is no such job")]
@@ -133,7 +132,6 @@ impl Jobs {
     }
 
     /// Like [`Jobs::new`]. The jobs may empty `directories`, and a new writer catches up with them first.
-    #[doc(hidden)]
     pub fn with_directories(
         settings: &BTreeMap<String, JobSettings>,
         cluster: Cluster,

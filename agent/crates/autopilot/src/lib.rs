@@ -13,29 +13,21 @@
 //! The re-exports keep the released paths of code that lives in other crates.
 
 pub mod apps;
-#[doc(hidden)]
 pub mod command;
-#[doc(hidden)]
 pub mod containers;
 mod context;
 pub mod database_server;
-#[doc(hidden)]
 pub mod deploy;
-#[doc(hidden)]
 pub mod error_rate;
-#[doc(hidden)]
 pub mod fingerprint;
 mod health;
 pub mod jobs;
 mod life_cycle;
 pub mod placement;
-#[doc(hidden)]
 pub mod ports;
 mod probing;
-#[doc(hidden)]
 pub mod proof;
 mod proxies;
-#[doc(hidden)]
 pub mod rollout;
 pub mod scaling;
 mod server_variables;
@@ -45,21 +37,16 @@ mod unit_variables;
 
 pub use basic_os::{process, systemd};
 
-#[doc(hidden)]
 pub use basic_agent_backup::service as backup_service;
-#[doc(hidden)]
 pub use basic_agent_backup::standby;
-#[doc(hidden)]
 pub use basic_agent_backup::unfinished;
 pub use basic_agent_backup::{
     continuous, drill, safety, schedule as backups, schedule as cluster_backups, storage as offsite,
 };
 pub use basic_agent_inspect::periodic as inspection;
-#[doc(hidden)]
 pub use basic_agent_inspect::site::{
     helper as network_helper, rules as network_rules, watch as site,
 };
-#[doc(hidden)]
 pub use basic_primary::Primary;
 
 /// How long another agent may take to report its state.

@@ -125,13 +125,11 @@ impl Placement {
     }
 
     /// Makes a new writer complete the mirror's snapshot before it starts anything.
-    #[doc(hidden)]
     pub fn include_mirror(&self, mirror: Arc<Mirror>) {
         self.mirror.get_or_init(|| mirror);
     }
 
     /// The mirror of a node that could have it turned on.
-    #[doc(hidden)]
     pub fn mirror(&self) -> Option<&Arc<Mirror>> {
         self.mirror.get()
     }

@@ -33,7 +33,6 @@ use tracing::{info, warn};
 
 use crate::CALL_TIMEOUT;
 use crate::context::ClusterParts;
-#[doc(hidden)]
 pub use crate::context::Surroundings;
 use crate::context::{Context, Variables};
 use crate::health::{self, Verdict};
@@ -94,7 +93,6 @@ impl Supervisor {
     }
 
     /// Like [`Supervisor::new`], with the account and the surroundings of the app, the services and the jobs.
-    #[doc(hidden)]
     pub fn with_surroundings(
         settings: watch::Receiver<Arc<Config>>,
         node: &str,
@@ -179,7 +177,6 @@ impl Supervisor {
     }
 
     /// Reports the app's conditions to `conditions` from now on. `primary` is asked about locks. Call it before the start.
-    #[doc(hidden)]
     pub fn observe_with(&self, conditions: Conditions, records: Records, primary: Option<Primary>) {
         let _ = self.context.cluster.set(ClusterParts {
             conditions,
@@ -191,7 +188,6 @@ impl Supervisor {
 
     /// Also asks the further database servers about locks, and lets a new writer's processes wait for them. Call it
     /// before the start.
-    #[doc(hidden)]
     pub fn include_databases(&self, databases: basic_agent_wiring::databases::Databases) {
         let _ = self.context.databases.set(databases);
     }
@@ -245,13 +241,11 @@ impl Supervisor {
     }
 
     /// The health of the app and its services together. Only a new verdict notifies.
-    #[doc(hidden)]
     pub fn health(&self) -> watch::Receiver<AppHealth> {
         self.health.subscribe()
     }
 
     /// Keeps the health as it is, so that the planned stop of the app is not reported as a failure.
-    #[doc(hidden)]
     pub fn freeze_health(&self) {
         self.frozen.cancel();
     }

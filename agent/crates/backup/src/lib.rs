@@ -1,4 +1,4 @@
-//! Backups and restores. This crate is internal to Basic Agent, and its paths may change in any release.
+//! Backups and restores.
 //!
 //! In the agent:
 //!
@@ -27,43 +27,31 @@ mod console;
 pub mod continuous;
 pub mod drill;
 mod error;
-#[doc(hidden)]
 pub mod file;
-#[doc(hidden)]
 pub mod generated_key;
-#[doc(hidden)]
 pub mod mirror;
 mod place;
-#[doc(hidden)]
 pub mod restore;
 pub mod safety;
 pub mod schedule;
 mod series;
-#[doc(hidden)]
 pub mod service;
 mod settings;
-#[doc(hidden)]
 pub mod setup;
 mod shared_files;
-#[doc(hidden)]
 pub mod standby;
 pub mod storage;
 
 use std::time::Duration;
 
-#[doc(hidden)]
 pub mod unfinished;
-#[doc(hidden)]
 pub mod unreplicated;
 
-#[doc(hidden)]
 pub use console::Console;
-#[doc(hidden)]
 pub use error::{Error, unusable};
 pub use file::ArchiveError;
 
 /// How long an agent may take to read or replace the whole database.
-#[doc(hidden)]
 pub const DATABASE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// How long another agent may take to report its state.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);

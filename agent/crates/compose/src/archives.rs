@@ -22,7 +22,6 @@ const IDENTITY: [&str; 5] = [
     "/Config/Env",
 ];
 
-#[doc(hidden)]
 impl Engine {
     /// A hash that is the same on every host that has the image. `None` if this host lacks it.
     pub async fn image_version(&self, name: &str) -> io::Result<Option<String>> {

@@ -169,7 +169,6 @@ impl Compose {
     }
 
     /// A further file for `compose run`, if that would replace the service's image. Older versions have no flag for it.
-    #[doc(hidden)]
     pub fn pin_image(&self, project: &Project, service: &str) -> io::Result<Option<String>> {
         if !project.service(service)?.replaces_its_image() {
             return Ok(None);

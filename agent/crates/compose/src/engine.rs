@@ -53,7 +53,6 @@ pub struct Summary {
 /// A container in a list, with its name and its networks. [`Summary`] is released, and cannot gain fields.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-#[doc(hidden)]
 pub struct Listed {
     #[serde(flatten)]
     pub summary: Summary,
@@ -166,7 +165,6 @@ impl Engine {
     }
 
     /// Like [`Engine::running`], with their names and networks.
-    #[doc(hidden)]
     pub async fn list_running(&self) -> io::Result<Vec<Listed>> {
         self.get("/containers/json").await
     }
@@ -228,7 +226,6 @@ impl Engine {
     }
 
     /// In bytes.
-    #[doc(hidden)]
     pub async fn image_size(&self, name: &str) -> io::Result<u64> {
         let image: Value = self.get(&format!("/images/{name}/json")).await?;
         let missing = || io::Error::other(format!("the engine gives no size for the image {name}"));
@@ -420,7 +417,6 @@ impl Listed {
 
 impl MountPoint {
     /// The engine's name of a volume, and otherwise the empty text. Docker and podman keep a volume in `NAME/_data`.
-    #[doc(hidden)]
     pub fn volume_name(&self) -> &str {
         let data = self.source.ancestors().find(|it| it.ends_with("_data"));
         let own = data.and_then(Path::parent).unwrap_or(&self.source);
@@ -440,7 +436,6 @@ impl Container {
     }
 
     /// The host's addresses at which the engine publishes its TCP ports, each with the port inside.
-    #[doc(hidden)]
     pub fn published(&self) -> Vec<(std::net::SocketAddr, u16)> {
         let mut published = Vec::new();
         for (name, bindings) in self.network_settings["Ports"]
@@ -466,7 +461,6 @@ impl Container {
     }
 
     /// Its addresses in the networks that have a gateway, through which it can respond to any client.
-    #[doc(hidden)]
     pub fn routed_addresses(&self) -> Vec<std::net::IpAddr> {
         let mut addresses = Vec::new();
         for network in self.network_settings["Networks"]
@@ -504,7 +498,6 @@ impl Container {
 
 impl Volume {
     /// Whether it is a directory on this host's own disk.
-    #[doc(hidden)]
     pub fn is_plain(&self) -> bool {
         self.driver == "local" && self.options.is_empty()
     }

@@ -121,7 +121,6 @@ impl Compose {
     }
 
     /// The part of the version in a server's copy that its data depends on, such as 17 or 11.4.
-    #[doc(hidden)]
     pub async fn version_of(&self, server: &Server) -> io::Result<String> {
         let directory = ComposeConfig::image_directory(&self.data_dir, &server.service);
         series(&Image::open(&directory)?, server.kind).await

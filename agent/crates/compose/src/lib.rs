@@ -1,4 +1,4 @@
-//! A Compose project on a node. This crate is internal to Basic Agent, and its paths may change in any release.
+//! A Compose project on a node.
 //!
 //! The user's files stay as they are. An override file makes the containers of the databases and of Redis idle, and
 //! gives the other services no replicas where they must not run. So no command of Compose starts a second copy.
@@ -24,7 +24,6 @@ mod export;
 pub mod leased;
 pub mod overrides;
 pub mod project;
-#[doc(hidden)]
 pub mod release;
 pub mod sandbox;
 pub mod server;

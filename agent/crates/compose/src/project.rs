@@ -37,12 +37,9 @@ pub struct Service {
     #[serde(deserialize_with = "or_default")]
     pub environment: BTreeMap<String, Option<String>>,
     pub volumes: Vec<ServiceVolume>,
-    #[doc(hidden)]
     pub volumes_from: Vec<String>,
-    #[doc(hidden)]
     pub ports: Vec<PublishedPort>,
     /// A web server may take its rules from them.
-    #[doc(hidden)]
     pub labels: BTreeMap<String, Value>,
     pub depends_on: BTreeMap<String, Value>,
     pub healthcheck: Option<Value>,
@@ -66,7 +63,6 @@ pub struct ServiceVolume {
 
 #[derive(Clone, Debug, Default, Deserialize, serde::Serialize, PartialEq)]
 #[serde(default)]
-#[doc(hidden)]
 pub struct PublishedPort {
     /// Empty for all of the host's addresses.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -146,7 +142,6 @@ impl Project {
     }
 
     /// The other services that are built from the same files as this one, under another image's name.
-    #[doc(hidden)]
     pub fn twins(&self, name: &str) -> Vec<&str> {
         let Some(own) = self.services.get(name).filter(|it| it.build.is_some()) else {
             return Vec::new();
@@ -178,7 +173,6 @@ impl Project {
 
 impl VolumeDefinition {
     /// Whether it is a directory on this host's own disk.
-    #[doc(hidden)]
     pub fn is_plain(&self) -> bool {
         let is_local = self.others.get("driver").is_none_or(|it| it == "local");
         is_local && !self.others.contains_key("driver_opts")
@@ -195,7 +189,6 @@ impl ServiceVolume {
 
 impl Service {
     /// Whether it gives a password that is not among a container's `variables`, each of which is `NAME=VALUE`.
-    #[doc(hidden)]
     pub fn has_new_password(&self, variables: &[String]) -> bool {
         let passwords = self
             .environment

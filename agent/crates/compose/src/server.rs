@@ -167,7 +167,6 @@ impl Server {
     }
 
     /// The server of `[databases.NAME]`, if it runs from an image.
-    #[doc(hidden)]
     pub fn further(settings: &Settings, name: &str) -> Option<Self> {
         let service = settings.compose.as_ref()?.databases.get(name)?;
         Self::of_database(service, &settings.further_database(name)?)

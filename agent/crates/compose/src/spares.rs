@@ -44,7 +44,6 @@ struct Ownership {
 
 impl Compose {
     /// Notes the owners of the services' volumes, and gives a volume that was deleted its former owner again.
-    #[doc(hidden)]
     pub async fn keep_volumes(&self) -> io::Result<()> {
         let _turn = self.volumes_turn.lock().await;
         let project = self.project().await?;
@@ -92,7 +91,6 @@ impl Compose {
     }
 
     /// Saves the images of the services that do not run here, loads those that were deleted, and drops outdated archives.
-    #[doc(hidden)]
     pub async fn keep_images(&self) -> io::Result<()> {
         self.check_deployed()?;
         let project = self.project().await?;
@@ -125,7 +123,6 @@ impl Compose {
     }
 
     /// Loads an image from its archive if the engine lacks it. `None` if this host has neither.
-    #[doc(hidden)]
     pub async fn restore_image(&self, image: &str) -> io::Result<Option<ImageDetails>> {
         if let Some(details) = self.engine.image(image).await? {
             return Ok(Some(details));

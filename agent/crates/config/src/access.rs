@@ -61,7 +61,6 @@ impl Choice for AuthMode {
 
 /// The settings of `[api]` for the accounts of this host.
 #[derive(Debug, Clone, Default, PartialEq)]
-#[doc(hidden)]
 pub struct AccountsConfig {
     /// Whether `auth` is `accounts`. [`AccessConfig::auth`] then is [`Auth::Always`], so that a program that does
     /// not know this mode admits nobody by mistake.

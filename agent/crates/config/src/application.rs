@@ -16,7 +16,6 @@ use crate::value::{Choice, FlagShape, Setting, ValueError};
 
 /// Further keys of `[app]` and `[backup]`, and `[jobs]`. Most are read only at startup.
 #[derive(Debug, Clone, Default, PartialEq)]
-#[non_exhaustive]
 pub struct ApplicationConfig {
     /// The replicated directories, by the name that matches them between nodes.
     pub directories: BTreeMap<String, PathBuf>,
@@ -45,34 +44,24 @@ pub struct ApplicationConfig {
     /// The keys of `[proxy]` for ACME.
     pub https: crate::HttpsConfig,
     /// The routes to which the proxy responds itself, by path. They can be reloaded.
-    #[doc(hidden)]
     pub responses: BTreeMap<String, crate::RouteResponse>,
     /// The keys of `[api]` for the accounts of this host.
-    #[doc(hidden)]
     pub accounts: crate::AccountsConfig,
     /// The keys of `[proxy]` for its buffers.
-    #[doc(hidden)]
     pub buffers: crate::BufferConfig,
     /// `[public]`.
-    #[doc(hidden)]
     pub public: crate::PublicConfig,
     /// `[app] ports`.
-    #[doc(hidden)]
     pub ports: Vec<crate::ForwardedPort>,
     /// `[deploy]`.
-    #[doc(hidden)]
     pub deploy: Option<crate::DeployConfig>,
     /// `[compose]`.
-    #[doc(hidden)]
     pub compose: Option<crate::ComposeConfig>,
     /// The shared files whose delivery restarts the app.
-    #[doc(hidden)]
     pub restarting_files: Vec<String>,
     /// `[databases.NAME]`.
-    #[doc(hidden)]
     pub databases: BTreeMap<String, crate::DatabaseConfig>,
     /// `[stores.NAME]`.
-    #[doc(hidden)]
     pub stores: BTreeMap<String, crate::StoreSettings>,
     /// `[redis]`.
     pub redis: Option<crate::RedisConfig>,
@@ -83,10 +72,8 @@ pub struct ApplicationConfig {
     /// How long the app and the services may take to pass a health check after a launch.
     pub start_timeout: Duration,
     /// How long visitors wait for a new version to start. Without it, the last start decides.
-    #[doc(hidden)]
     pub trial_timeout: Option<Duration>,
     /// The alert receivers of all formats, by name. They can be reloaded.
-    #[doc(hidden)]
     pub receivers: BTreeMap<String, crate::Receiver>,
     /// How long a probe may wait behind requests that make no progress.
     pub busy_timeout: Duration,
@@ -106,7 +93,6 @@ impl ApplicationConfig {
 
 /// Which nodes serve requests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd)]
-#[non_exhaustive]
 pub enum RunOn {
     /// Every node.
     #[default]
@@ -157,7 +143,6 @@ impl Setting for Unit {
 
 /// One `[jobs.NAME]`.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub struct JobSettings {
     /// Not empty.
     pub command: CommandLine,

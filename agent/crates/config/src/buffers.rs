@@ -4,7 +4,6 @@ use bytesize::ByteSize;
 
 /// The proxy's memory, and the buffering of request bodies.
 #[derive(Debug, Clone, Default, PartialEq)]
-#[doc(hidden)]
 pub struct BufferConfig {
     /// The budget for clients' connections and buffers.
     pub memory_max: ByteSize,

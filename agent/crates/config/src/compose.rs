@@ -7,7 +7,6 @@ use crate::value::{Setting, ValueError};
 
 /// The settings of a node that has `[compose] directory`.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub struct ComposeConfig {
     /// The project's directory.
     pub directory: PathBuf,
@@ -26,7 +25,6 @@ pub struct ComposeConfig {
     /// `[database] container`.
     pub database: Option<String>,
     /// The `container` of each `[databases.NAME]` that has one, by that name.
-    #[doc(hidden)]
     pub databases: BTreeMap<String, String>,
     /// `[redis] container`.
     pub redis: Option<String>,
@@ -46,13 +44,11 @@ impl ComposeConfig {
     }
 
     /// The services of all database servers, that of `[database]` first.
-    #[doc(hidden)]
     pub fn database_services(&self) -> impl Iterator<Item = &String> {
         self.database.iter().chain(self.databases.values())
     }
 
     /// The name of the `[databases.NAME]` whose server runs from this service's image.
-    #[doc(hidden)]
     pub fn further_database_of(&self, service: &str) -> Option<&str> {
         let found = self.databases.iter().find(|(_, own)| *own == service);
         found.map(|(name, _)| name.as_str())

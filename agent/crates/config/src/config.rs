@@ -102,36 +102,29 @@ pub struct NodeConfig {
 pub const WITNESS_LABEL: &str = "basic-agent.witness";
 
 /// The label of an agent that follows another site's continuous backup, and has no app and no database yet.
-#[doc(hidden)]
 pub const STANDBY_SITE_LABEL: &str = "basic-agent.standby-site";
 /// The label of an agent whose cluster a recovery has replaced. It keeps its data, and runs no app and no database.
-#[doc(hidden)]
 pub const REPLACED_LABEL: &str = "basic-agent.replaced";
 /// The label of a node that has a cluster's data, and must not act in its name.
-#[doc(hidden)]
 pub const REHEARSAL_LABEL: &str = "basic-agent.rehearsal";
 
 impl NodeConfig {
     /// Whether the node has [`STANDBY_SITE_LABEL`].
-    #[doc(hidden)]
     pub fn is_standby_site(&self) -> bool {
         self.labels.contains_key(STANDBY_SITE_LABEL)
     }
 
     /// Whether the node has [`REPLACED_LABEL`].
-    #[doc(hidden)]
     pub fn is_replaced(&self) -> bool {
         self.labels.contains_key(REPLACED_LABEL)
     }
 
     /// Whether the agent runs alone and serves nothing, as a standby site or because it was replaced.
-    #[doc(hidden)]
     pub fn is_dormant(&self) -> bool {
         self.is_standby_site() || self.is_replaced()
     }
 
     /// Whether the node has [`REHEARSAL_LABEL`].
-    #[doc(hidden)]
     pub fn is_rehearsal(&self) -> bool {
         self.labels.contains_key(REHEARSAL_LABEL)
     }

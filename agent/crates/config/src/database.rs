@@ -57,7 +57,6 @@ impl DatabaseConfig {
 
 /// The settings of topology `primary`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd)]
-#[non_exhaustive]
 pub struct PrimaryConfig {
     /// The server's data directory.
     pub data_dir: PathBuf,

@@ -7,7 +7,6 @@ use crate::hook::CommandLine;
 /// The shared file that `--detect` delivers in place of the app's environment file.
 pub const SHARED_ENVIRONMENT: &str = "agent/app.env";
 /// The file in the data directory that names the version which the node last installed, or that of its backup.
-#[doc(hidden)]
 pub const VERSION_FILE_NAME: &str = "deployed-version";
 
 /// The settings of a node that has `[deploy] update`, or an app in a container.

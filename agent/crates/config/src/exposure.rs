@@ -21,13 +21,11 @@ const SECRET_KEYS: [&str; 4] = [
 
 impl Loaded {
     /// Whether `access close` was in force when the agent last ran.
-    #[doc(hidden)]
     pub fn is_closed_by_command(&self) -> bool {
         self.config.node.data_dir.join(CLOSED_FILE_NAME).exists()
     }
 
     /// The warnings for an agent with these settings.
-    #[doc(hidden)]
     pub fn access_warnings(&self) -> Vec<AccessWarning> {
         let files = SECRET_KEYS.into_iter().flat_map(|key| self.texts_of(key));
         let exposed = files.filter(|path| is_world_readable(path.as_ref()));
@@ -40,7 +38,6 @@ impl Loaded {
     }
 
     /// The values of the keys with this name, in any table.
-    #[doc(hidden)]
     pub fn texts_of(&self, name: &str) -> Vec<&str> {
         let named = self.origins.named.values().flatten();
         let all = self.origins.keys.iter().chain(named);

@@ -43,7 +43,6 @@ pub enum HooksOn {
 
 impl CommandLine {
     /// A command of these words.
-    #[doc(hidden)]
     pub fn new(words: Vec<String>) -> Self {
         Self(words)
     }

@@ -10,7 +10,6 @@ use crate::value::{Setting, ValueError};
 
 /// The public names of the site, and the authority that certifies them.
 #[derive(Debug, Clone, Default, PartialEq)]
-#[non_exhaustive]
 pub struct HttpsConfig {
     /// The address for challenges and the redirect to HTTPS.
     pub http_listen: Option<SocketAddr>,
@@ -28,11 +27,9 @@ pub struct HttpsConfig {
 
 impl HttpsConfig {
     /// The most domains in one list.
-    #[doc(hidden)]
     pub const DOMAINS_MAX: usize = <Domain as Listed>::MAX;
 
     /// Checks a domain as the setting does. The error says what is expected.
-    #[doc(hidden)]
     pub fn parse_domain(text: &str) -> Result<String, &'static str> {
         let domain = Domain::from_text(text).map(|domain| domain.0);
         domain.map_err(|_| <Domain as Setting>::EXPECTED)

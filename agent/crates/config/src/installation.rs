@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 /// What `--detect` has found out about an app besides the settings.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Installation {
     /// The account that serves requests.
     pub user: Option<String>,

@@ -15,7 +15,6 @@ mod application;
 mod autopilot;
 mod backup_key;
 mod buffers;
-#[doc(hidden)]
 pub mod by_name;
 mod check;
 mod collection;
@@ -68,7 +67,6 @@ mod value;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
 pub use access::AccountsConfig;
 pub use access::{AccessConfig, Auth, HostName};
 pub use address::{AppUrl, HealthPath, HostPort, HttpUrl};
@@ -78,29 +76,23 @@ pub use autopilot::{BackupConfig, LaunchConfig, ScalingConfig};
 pub use backup_key::{read_backup_key, read_backup_secret};
 pub use buffers::BufferConfig;
 pub use collection::CollectionFault;
-#[doc(hidden)]
 pub use compose::ComposeConfig;
 pub use config::{
     AccessLogFormat, Affinity, ApiConfig, AppConfig, CollectionSettings, Config, EventsConfig,
     GossipConfig, LogConfig, LogFormat, NodeConfig, PeerConfig, Preference, ProxyConfig,
     ReplicationConfig, RouteSettings, Strategy, SyncConfig, WITNESS_LABEL,
 };
-#[doc(hidden)]
 pub use config::{REHEARSAL_LABEL, REPLACED_LABEL, STANDBY_SITE_LABEL};
 pub use conflict::Conflict;
-#[doc(hidden)]
 pub use database::FURTHER_DATABASES_MAX;
 pub use database::{DatabaseConfig, DatabaseUrl, PrimaryConfig, Topology, Writes};
-#[doc(hidden)]
 pub use deploy::{DeployConfig, SHARED_ENVIRONMENT, VERSION_FILE_NAME};
 pub use environment::Environment;
-#[doc(hidden)]
 pub use exposure::{CLOSED_FILE_NAME, STATUS_TOKEN_FILE_NAME};
 pub use flag::FlagValue;
 pub use flag::SET;
 pub use hook::{CommandLine, EventKinds, HooksOn, WebhookUrl};
 pub use https::HttpsConfig;
-#[doc(hidden)]
 pub use installation::Installation;
 pub use key::Initial;
 pub use label::labels;
@@ -114,27 +106,21 @@ pub use origins::Origins;
 pub use printable::{Printable, counted};
 pub use probe::{ProbeHeader, ProbeHost, ProbeMode, StatusRange};
 pub use problem::{ConfigErrors, Fault, FileError, Problem};
-#[doc(hidden)]
 pub use public::{ForwardedPort, PublicConfig, WebServerConfig, WebServerKind};
-#[doc(hidden)]
 pub use receiver::{Destination, Mailing, Receiver, WebFormat};
 pub use redis::{RedisConfig, RedisUrl};
 pub use reload::{LiveConfig, SHARED_SETTINGS};
 pub use render::{default_file, reference};
-#[doc(hidden)]
 pub use route::RouteResponse;
 pub use route::check_path;
 pub use schema::KEYS;
 pub use schema::files::{FileSettings, ReloadSignal};
 pub use secrets::{KEYS_FILE_NAME, SECRET_FILE_NAME, write_secret};
 pub use secrets::{PeerSecret, PeerSecretSource, SecretError};
-#[doc(hidden)]
 pub use service::ServiceLaunch;
 pub use service::{ProcessOverrides, ServiceSettings};
-#[doc(hidden)]
 pub use settings::{DatabaseSettings, DirectorySettings, ProcessSettings, Settings};
 pub use sources::Sources;
-#[doc(hidden)]
 pub use store::StoreSettings;
 pub use suggestion::Hint;
 pub use suggestion::nearest;

@@ -70,7 +70,6 @@ impl Config {
     ///
     /// # Errors
     /// Everything that is wrong with the flags.
-    #[doc(hidden)]
     pub fn of_flags(flags: Vec<crate::FlagValue>) -> Result<Loaded, ConfigErrors> {
         let layer = crate::flag::read(&flags);
         let sources = Sources {

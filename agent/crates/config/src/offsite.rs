@@ -9,7 +9,6 @@ use crate::value::{Setting, ValueError};
 
 /// Where off-site backups go, and how the storage is reached.
 #[derive(Debug, Clone, Default, PartialEq)]
-#[non_exhaustive]
 pub struct OffsiteConfig {
     /// Without it, the other settings serve only commands that name a location.
     pub url: Option<StorageUrl>,
@@ -31,7 +30,6 @@ pub struct OffsiteConfig {
 
 /// `s3://BUCKET/PREFIX`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd)]
-#[non_exhaustive]
 pub struct StorageUrl {
     /// The bucket's name.
     pub bucket: String,

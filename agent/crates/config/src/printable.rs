@@ -73,7 +73,6 @@ impl fmt::Display for Printable<'_> {
 }
 
 /// A number with a noun whose plural ends in "s".
-#[doc(hidden)]
 pub fn counted(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

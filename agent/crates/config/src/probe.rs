@@ -9,7 +9,6 @@ use super::value::{Choice, Setting, ValueError};
 
 /// How the app is probed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
-#[non_exhaustive]
 pub enum ProbeMode {
     /// Request the health path.
     Http,

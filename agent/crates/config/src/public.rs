@@ -12,7 +12,6 @@ const PORTS_MAX: usize = 64;
 
 /// What `init --detect --public` has set up.
 #[derive(Debug, Clone, Default, PartialEq)]
-#[non_exhaustive]
 pub struct PublicConfig {
     /// The ports at which the proxy serves the site on all addresses, besides `[proxy] listen`.
     pub ports: Vec<u16>,
@@ -36,7 +35,6 @@ pub struct PublicConfig {
 
 /// A web server on the host that listens on loopback in place of ports 80 and 443.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub struct WebServerConfig {
     /// Its product.
     pub kind: WebServerKind,
@@ -66,7 +64,6 @@ pub enum WebServerKind {
 
 /// A TCP port of the app or a service that every node accepts connections on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
-#[non_exhaustive]
 pub struct ForwardedPort {
     /// The port that clients use.
     pub port: u16,

@@ -14,7 +14,6 @@ const PORT_DEFAULT: u16 = 6379;
 
 /// The Redis server that the agent runs.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub struct RedisConfig {
     /// Where the relay listens, and an administrator's account.
     pub url: RedisUrl,
@@ -32,7 +31,6 @@ pub struct RedisConfig {
 
 /// `redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]`. `Debug` and `Display` hide its password.
 #[derive(Clone, PartialEq, Eq, PartialOrd)]
-#[non_exhaustive]
 pub struct RedisUrl {
     text: String,
     /// A loopback address, or `localhost`.

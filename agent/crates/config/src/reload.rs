@@ -167,7 +167,6 @@ impl LiveConfig {
     }
 
     /// The cluster-wide keys and tables whose values are not in force here, because this node has others.
-    #[doc(hidden)]
     pub fn ignored(&self) -> Vec<String> {
         let Origins { sources, layer, .. } = &self.running.origins;
         let fixed = only(layer, Scope::is_structural);

@@ -44,7 +44,6 @@ pub fn default_file() -> String {
 }
 
 /// Every key as Markdown tables, for the manual.
-#[doc(hidden)]
 pub fn reference() -> String {
     const HEAD: &str = "| Key | Default (range) | Meaning |\n|---|---|---|\n";
     let row = |key: &&dyn AnyKey| {
@@ -76,7 +75,6 @@ pub fn reference() -> String {
 
 impl Loaded {
     /// Like [`Loaded::to_file`], without the cluster-wide values, which would stop following the cluster.
-    #[doc(hidden)]
     pub fn to_own_file(&self) -> String {
         let is_shared = |effective: &Effective| matches!(&effective.origin, Origin::File { path, .. } if path.as_os_str() == crate::SHARED_SETTINGS);
         let mut own = self.clone();

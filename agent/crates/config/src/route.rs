@@ -8,7 +8,6 @@ use super::value::{Choice, Setting, ValueError};
 
 /// A document with which the proxy responds in the app's stead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
-#[doc(hidden)]
 pub enum RouteResponse {
     /// That of the API's `/api/v1/cluster/status`.
     ClusterStatus,

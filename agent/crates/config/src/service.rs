@@ -9,7 +9,6 @@ use crate::value::{Setting, ValueError};
 
 /// One `[services.NAME]`.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub struct ServiceSettings {
     /// What the agent starts.
     pub launch: ServiceLaunch,
@@ -18,7 +17,6 @@ pub struct ServiceSettings {
     /// While this URL fails, the node's app counts as unhealthy.
     pub health: Option<WebhookUrl>,
     /// Its ports that every node accepts connections on.
-    #[doc(hidden)]
     pub ports: Vec<crate::ForwardedPort>,
     /// Where it differs from the app. A unit has only `stop_timeout`.
     pub process: ProcessOverrides,
@@ -26,7 +24,6 @@ pub struct ServiceSettings {
 
 /// How a service is started.
 #[derive(Debug, Clone, PartialEq)]
-#[doc(hidden)]
 pub enum ServiceLaunch {
     /// A systemd service or timer, with its suffix.
     Unit(String),
@@ -38,7 +35,6 @@ pub enum ServiceLaunch {
 
 /// The keys of `[app]` that a service or a job may set for itself.
 #[derive(Debug, Clone, Default, PartialEq)]
-#[non_exhaustive]
 pub struct ProcessOverrides {
     /// The account.
     pub user: Option<String>,

@@ -20,7 +20,6 @@ use crate::{
 
 /// Every setting of one agent. It dereferences to [`Config`] for the sections that are complete there.
 #[derive(Debug, Clone)]
-#[doc(hidden)]
 pub struct Settings {
     /// The app's database.
     pub database: DatabaseSettings,
@@ -67,7 +66,6 @@ pub struct Settings {
 ///
 /// With `auto_adopt`, a new node's own data gives way to the cluster's without an operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum DatabaseSettings {
     /// The agent knows of no database.
     None,
@@ -87,7 +85,6 @@ pub enum DatabaseSettings {
 
 /// The replicated directories.
 #[derive(Debug, Clone)]
-#[doc(hidden)]
 pub struct DirectorySettings {
     /// By the name that matches them between nodes.
     pub paths: BTreeMap<String, PathBuf>,
@@ -99,7 +96,6 @@ pub struct DirectorySettings {
 
 /// How the processes of the app and the jobs are started.
 #[derive(Debug, Clone)]
-#[doc(hidden)]
 pub struct ProcessSettings {
     /// Their user.
     pub user: Option<String>,
@@ -364,7 +360,6 @@ impl DatabaseSettings {
 
 impl Loaded {
     /// The settings as they are now, with any change to [`Loaded::config`].
-    #[doc(hidden)]
     pub fn settings(&self) -> Settings {
         Settings::new(&self.config, self.application())
     }

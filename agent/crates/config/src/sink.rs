@@ -31,7 +31,6 @@ const VARIABLES: [&str; 10] = [
 
 /// One sink, with its preset applied.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub struct SinkSettings {
     /// The receiver's base URL.
     pub url: WebhookUrl,
@@ -84,7 +83,6 @@ pub(crate) const AUTH_READ_BACK: &str = "/api/v1/auth/user?user_id={{ data.id | 
 
 impl SinkSettings {
     /// Whether the read-back reports a row as absent unless its `status` is `active`.
-    #[doc(hidden)]
     pub fn hides_inactive(&self) -> bool {
         (self.templates.get("read_back")).is_some_and(|path| path.ends_with(AUTH_READ_BACK))
     }
@@ -92,7 +90,6 @@ impl SinkSettings {
 
 /// How a row becomes what a receiver sees.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub struct SinkMapping {
     /// A template that renders to nothing for a row that is excluded.
     pub filter: Option<String>,

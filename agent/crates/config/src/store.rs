@@ -7,7 +7,6 @@ use crate::address::Listed;
 
 /// One node keeps the store. Every other node forwards its addresses to that node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StoreSettings {
     /// The id of the node that keeps it.
     pub node: String,

@@ -89,7 +89,6 @@ impl Conditions {
     }
 
     /// Notifies when another node reports a change, but not when its report expires.
-    #[doc(hidden)]
     pub fn peer_changes(&self) -> watch::Receiver<()> {
         self.peers_changed.subscribe()
     }

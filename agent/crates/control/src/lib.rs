@@ -23,9 +23,7 @@
 
 pub mod access;
 pub mod clock;
-#[doc(hidden)]
 pub mod conditions;
-#[doc(hidden)]
 pub mod generation;
 pub mod instrumentation;
 pub mod keys;
@@ -38,7 +36,6 @@ pub mod rpc;
 pub mod scrub;
 pub mod servers;
 pub mod sessions;
-#[doc(hidden)]
 pub mod testing;
 
 // The paths of earlier releases.

@@ -7,25 +7,17 @@
 //! - `signals`: says when a fact must be observed again, so that nothing polls.
 //! - `redact`: removes the secrets from a snapshot for a bug report.
 
-#[doc(hidden)]
 pub mod facts;
-#[doc(hidden)]
 pub mod files;
-#[doc(hidden)]
 pub mod mounts;
 pub mod process;
-#[doc(hidden)]
 pub mod redact;
-#[doc(hidden)]
 pub mod signals;
 pub mod sockets;
-#[doc(hidden)]
 pub mod system;
-#[doc(hidden)]
 pub mod units;
 
 /// Runs a future on this thread, for code that blocks anyway.
-#[doc(hidden)]
 pub fn block_on<T>(future: impl Future<Output = T>) -> std::io::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -15,7 +15,6 @@ const DESCRIPTORS_MAX: usize = 4096;
 
 /// A process. With its start time, it is told apart from a later one with the same id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Process {
     /// The process id.
     pub pid: u32,
@@ -29,12 +28,9 @@ pub struct Process {
 
 /// An open file descriptor.
 #[derive(Debug, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Descriptor {
-    #[doc(hidden)]
     pub number: u32,
     /// A path, or a text such as `socket:[77]`.
-    #[doc(hidden)]
     pub target: PathBuf,
 }
 
@@ -191,7 +187,6 @@ impl Process {
     }
 
     /// Whether its namespace of a kind such as `pid` is known to differ from this process's.
-    #[doc(hidden)]
     pub fn has_other_namespace(&self, kind: &str) -> bool {
         let name = format!("ns/{kind}");
         let own = Self::current().and_then(|it| it.link(&name));
@@ -200,7 +195,6 @@ impl Process {
     }
 
     /// Whether a mapped file has one of the words in its path.
-    #[doc(hidden)]
     pub fn has_loaded(&self, words: &[&str]) -> bool {
         let has_word = |path: &PathBuf| {
             words
@@ -211,13 +205,11 @@ impl Process {
     }
 
     /// The files that it has mapped into memory for writing. No event reports their changes.
-    #[doc(hidden)]
     pub fn mapped_files(&self) -> Vec<PathBuf> {
         self.mapped_with(" rw-s ")
     }
 
     /// The program and the libraries that it has mapped into memory.
-    #[doc(hidden)]
     pub fn executed_files(&self) -> Vec<PathBuf> {
         self.mapped_with(" r-xp ")
     }
@@ -233,7 +225,6 @@ impl Process {
         observe(format_args!("mapped{permissions}{}", self.pid), look).unwrap_or_default()
     }
 
-    #[doc(hidden)]
     pub fn descriptors(&self) -> io::Result<Vec<Descriptor>> {
         let look = || self.present(self.list_descriptors());
         Ok(observe(format_args!("descriptors {}", self.pid), look)?
@@ -241,7 +232,6 @@ impl Process {
     }
 
     /// How many descriptors it has open. Since Linux 6.2 that is the size of their directory.
-    #[doc(hidden)]
     pub fn descriptor_count(&self) -> u64 {
         match self.path("fd").metadata().map_or(0, |it| it.len()) {
             0 => fs::read_dir(self.path("fd")).map_or(0, |it| it.count() as u64),
@@ -250,7 +240,6 @@ impl Process {
     }
 
     /// The CPU time that it and its ended children have used.
-    #[doc(hidden)]
     pub fn cpu_time(&self) -> Duration {
         let stat = self.read("stat");
         let fields = stat
@@ -285,7 +274,6 @@ impl Process {
     }
 
     /// The mode of a descriptor's link tells how it was opened.
-    #[doc(hidden)]
     pub fn writes_to(&self, descriptor: &Descriptor) -> bool {
         let link = self.path(&format!("fd/{}", descriptor.number));
         let look = || {
@@ -297,7 +285,6 @@ impl Process {
     }
 
     /// The device and inode of each file that it has open for writing.
-    #[doc(hidden)]
     pub fn written_files(&self) -> Vec<(u64, u64)> {
         let descriptors = self.descriptors().unwrap_or_default().into_iter();
         let written = descriptors.filter(|it| it.target.is_absolute() && self.writes_to(it));
@@ -307,7 +294,6 @@ impl Process {
     }
 
     /// This process and its descendants among `all`.
-    #[doc(hidden)]
     pub fn family(pid: u32, all: &[Self]) -> Vec<&Self> {
         let mut family: Vec<&Self> = Vec::new();
         for process in all {
@@ -318,14 +304,12 @@ impl Process {
         family
     }
 
-    #[doc(hidden)]
     pub fn locks(&self, descriptor: &Descriptor) -> bool {
         let details = self.read(&format!("fdinfo/{}", descriptor.number));
         details.contains("\nlock:")
     }
 
     /// Whether the lock is one of flock(2), as bbolt's is. SQLite takes POSIX locks.
-    #[doc(hidden)]
     pub fn flocks(&self, descriptor: &Descriptor) -> bool {
         let details = self.read(&format!("fdinfo/{}", descriptor.number));
         details.contains(" FLOCK ")
@@ -361,7 +345,6 @@ impl Process {
 }
 
 impl Descriptor {
-    #[doc(hidden)]
     pub fn socket(&self) -> Option<u64> {
         let inode = self.target.to_str()?.strip_prefix("socket:[")?;
         inode.strip_suffix(']')?.parse().ok()

@@ -22,12 +22,10 @@ use crate::files::{PathFacts as _, kernel_text};
 /// The state of a listening socket, as the kernel numbers it.
 const LISTENING: u8 = 10;
 /// From here on, the kernel chooses a port anew at each start, so no client relies on it.
-#[doc(hidden)]
 pub const EPHEMERAL_MIN: u16 = 32768;
 
 /// One end of a socket.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Address {
     /// An IP address and a port.
     Ip(SocketAddr),
@@ -37,7 +35,6 @@ pub enum Address {
 
 /// A socket that a process has open.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Socket {
     /// What a process's descriptor refers to.
     pub inode: u64,
@@ -102,13 +99,11 @@ pub fn tcp() -> Vec<Socket> {
 }
 
 /// The TCP sockets in a process's network namespace, with those that were closed in the last minute.
-#[doc(hidden)]
 pub fn tcp_of(process: i32) -> Vec<Socket> {
     table(&format!("/proc/{process}/net/tcp"), parse_any)
 }
 
 /// The inodes of the listening TCP sockets in a process's network namespace.
-#[doc(hidden)]
 pub fn listeners_beside(process: i32) -> BTreeSet<u64> {
     let listening = tcp_of(process).into_iter().filter(|it| it.is_listening);
     listening.map(|it| it.inode).collect()
@@ -116,7 +111,6 @@ pub fn listeners_beside(process: i32) -> BTreeSet<u64> {
 
 /// The TCP ports on which a process, its descendants and the rest of its `unit` listen. Of the `expected` ports, it also
 /// has those that another process of the same network namespace holds, as a container engine does for its client.
-#[doc(hidden)]
 pub fn listening_ports(
     pid: i32,
     unit: Option<&str>,
@@ -292,7 +286,6 @@ fn after(bytes: &[u8], length: usize) -> &[u8] {
 }
 
 /// Whether this host has an IPv6 address of global scope. A host without that file has no IPv6.
-#[doc(hidden)]
 pub fn has_ipv6() -> bool {
     match std::fs::read_to_string("/proc/net/if_inet6") {
         Ok(addresses) => addresses

@@ -43,7 +43,6 @@ pub(crate) struct Checked {
 
 impl Acme {
     /// Responds to the checks from now on.
-    #[doc(hidden)]
     pub fn serve_checks(&self, host: HostChecks) {
         let this = self.this.clone();
         let host = Arc::new(host);

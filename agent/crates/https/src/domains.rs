@@ -14,7 +14,6 @@ pub(crate) const AWAIT_DOMAIN: &str = "acme.await-domain.1";
 
 /// Why a domain was not added or removed. Nothing has changed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum DomainError {
     /// The name is no domain.
     #[error("{0:?} is not {1}")]
@@ -42,7 +41,6 @@ pub enum DomainError {
 impl Acme {
     /// Returns the domain in its usual form if every node is ready for it. `force` accepts nodes that are down or
     /// cannot listen.
-    #[doc(hidden)]
     pub async fn check_addition(&self, name: &str, force: bool) -> Result<String, DomainError> {
         let domain = parse(name)?;
         let added = self.store.added()?;
@@ -82,7 +80,6 @@ impl Acme {
     }
 
     /// Adds a domain that has been checked. Returns a sentence for each node that has not followed.
-    #[doc(hidden)]
     pub async fn add(&self, domain: &str) -> Result<Vec<String>, DomainError> {
         let attempt = self.store.progress(domain)?.attempt;
         if attempt.is_some_and(|attempt| attempt.error.is_some()) {
@@ -96,7 +93,6 @@ impl Acme {
     }
 
     /// Returns the domain in its usual form if it can be removed.
-    #[doc(hidden)]
     pub fn check_removal(&self, name: &str) -> Result<String, DomainError> {
         let domain = parse(name)?;
         if self.store.added()?.contains_key(&domain) {
@@ -107,7 +103,6 @@ impl Acme {
     }
 
     /// Removes an added domain. Returns a sentence for each node that has not followed.
-    #[doc(hidden)]
     pub async fn remove(&self, domain: &str) -> Result<Vec<String>, DomainError> {
         self.store.put_added(domain, None).await?;
         Ok(self.await_nodes(domain, false).await)

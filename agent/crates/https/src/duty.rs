@@ -142,7 +142,6 @@ impl Acme {
     }
 
     /// Serves HTTPS on `ports`, also for the domains that are added to the cluster.
-    #[doc(hidden)]
     pub fn serve_on(&self, ports: PublicPorts) {
         self.ports.get_or_init(|| ports);
         self.load();

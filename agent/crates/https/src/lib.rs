@@ -26,15 +26,11 @@ mod transport;
 
 use std::time::Duration;
 
-#[doc(hidden)]
 pub use adopted::Adopted;
-#[doc(hidden)]
 pub use checks::{HostChecks, PortHolder};
-#[doc(hidden)]
 pub use domains::DomainError;
 pub use duty::Acme;
 pub use maintenance::MaintenanceMode;
-#[doc(hidden)]
 pub use ports::PublicPorts;
 pub use report::Certificates;
 pub use resolver::Resolver;

@@ -53,7 +53,6 @@ impl MaintenanceMode {
     }
 
     /// Since when the mode is on, as this node follows it.
-    #[doc(hidden)]
     pub fn since(&self) -> watch::Receiver<Option<u64>> {
         self.since.subscribe()
     }

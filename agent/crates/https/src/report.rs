@@ -49,7 +49,6 @@ impl Certificates {
     }
 
     /// Presents a web server's certificates, in place of those that it had before.
-    #[doc(hidden)]
     pub fn adopt(&self, certificates: Vec<crate::Adopted>) {
         if let Some(acme) = &self.acme {
             acme.resolver.adopted.store(Arc::new(certificates));

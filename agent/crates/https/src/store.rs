@@ -33,7 +33,6 @@ const RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// A record cannot be read, written or decrypted.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum StoreError {
     /// The store failed.
     #[error(transparent)]

@@ -35,7 +35,6 @@ pub struct Authority {
 
 /// Why the settings for the authority cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum AuthorityError {
     /// The directory's URL is invalid.
     #[error("[proxy] acme_directory is not a valid URL")]
@@ -60,7 +59,6 @@ impl Authority {
     }
 
     /// Like [`Authority::open`], for a node that may get domains later. Errors show then.
-    #[doc(hidden)]
     pub fn unopened(config: &HttpsConfig) -> Self {
         Self {
             config: config.clone(),

@@ -30,17 +30,14 @@ const SYSTEM_SOCKETS: [&str; 5] = [
 
 /// The app's processes.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct App {
     /// The one that was launched.
     pub main: Process,
     /// The main process, its descendants, and the other processes of its unit.
     pub family: Vec<Process>,
     /// The web server at the app's URL, which may be the app itself.
-    #[doc(hidden)]
     pub front: Option<Front>,
     /// The pools of PHP-FPM to which that passes requests, the app's first.
-    #[doc(hidden)]
     pub pools: Vec<Pool>,
     pool_user: Option<u32>,
     unit: Option<String>,
@@ -48,7 +45,6 @@ pub struct App {
 
 /// Why the app cannot be inspected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Hidden {
     /// Nothing listens, or the unit has no process.
     #[error("it is not running on this host")]
@@ -78,7 +74,6 @@ pub enum Hidden {
 
 /// What the app was seen to have open.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Usage {
     /// Files that it has opened for writing, except its logs.
     pub files: BTreeSet<PathBuf>,
@@ -91,10 +86,8 @@ pub struct Usage {
     /// The app's connections to known kinds of servers.
     pub connections: BTreeSet<Connection>,
     /// The other addresses of this host to which it has connected.
-    #[doc(hidden)]
     pub peers: BTreeSet<Address>,
     /// The embedded stores that it has open, other than SQLite's: their files, or their directories.
-    #[doc(hidden)]
     pub stores: BTreeSet<PathBuf>,
 }
 
@@ -122,7 +115,6 @@ impl App {
     }
 
     /// Like [`App::find`], for requests with this `Host` header.
-    #[doc(hidden)]
     pub fn find_for(url: &AppUrl, unit: Option<&str>, host: Option<&str>) -> Result<Self, Hidden> {
         let all = Process::all();
         let in_unit = unit
@@ -166,7 +158,6 @@ impl App {
     }
 
     /// The published port of a container, if the web server at `url` passes the front page's requests to one.
-    #[doc(hidden)]
     pub fn container_behind(url: &AppUrl) -> Option<SocketAddr> {
         let all = Process::all();
         let server = addresses_of(url).and_then(|addresses| listener(&addresses, &all));
@@ -178,7 +169,6 @@ impl App {
     }
 
     /// The processes of a unit among `all`, if it has any.
-    #[doc(hidden)]
     pub fn of_unit(unit: &str, all: &[Process]) -> Option<Self> {
         Some(Self::around(
             oldest_in(unit, all)?,
@@ -231,14 +221,12 @@ impl App {
     }
 
     /// The addresses of this host to which it or its web server sends requests.
-    #[doc(hidden)]
     pub fn called(&self, usage: &Usage) -> Vec<Address> {
         let upstreams = self.front.iter().flat_map(|it| &it.upstreams);
         upstreams.chain(&usage.peers).cloned().collect()
     }
 
     /// An address among `sockets` at which it accepts connections. A control socket does not count.
-    #[doc(hidden)]
     pub fn listens_at(&self, sockets: &[Socket]) -> Option<Address> {
         let own = HashSet::<u64>::from_iter(self.family.iter().flat_map(Process::sockets));
         let listening = sockets

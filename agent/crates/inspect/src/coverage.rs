@@ -62,12 +62,10 @@ pub struct Inspector {
     units: Catalog,
     uncopied: Uncopied,
     /// The last result for the containers. It stands while the engine fails.
-    #[doc(hidden)]
     pub project: containers::Report,
     /// The last findings about what the processes have open, and about their servers.
     pub(crate) sampled: Vec<Finding>,
     installation: Installation,
-    #[doc(hidden)]
     pub inventory: Arc<Mutex<Inventory>>,
     code_due: Instant,
 }
@@ -125,7 +123,6 @@ impl Inspector {
     }
 
     /// Like [`Inspector::new`], from [`Settings`].
-    #[doc(hidden)]
     pub fn of(settings: Settings) -> Self {
         let installation = Installation::read(&settings.node.data_dir).inspect_err(
             |error| warn!(%error, "cannot read what the set-up has recorded about the app"),
@@ -134,7 +131,6 @@ impl Inspector {
     }
 
     /// For a node whose files have not been written yet.
-    #[doc(hidden)]
     pub fn with(settings: Settings, installation: Installation) -> Self {
         Self {
             compose: Compose::of(&settings),
@@ -162,7 +158,6 @@ impl Inspector {
     }
 
     /// Looks at the app's processes or containers.
-    #[doc(hidden)]
     pub fn sample(&mut self) -> Result<(), Hidden> {
         let covered = Covered::new(&self.settings, &self.installation);
         self.inventory.lock().covered = covered.clone();
@@ -234,7 +229,6 @@ impl Inspector {
     }
 
     /// The warnings from the last sample and from the inventory. Those about files stay while the app does not run here.
-    #[doc(hidden)]
     pub fn findings(&self) -> Vec<Finding> {
         let is_reported = |file: &Path| {
             let mut subjects = self.sampled.iter().filter_map(|it| it.subject.as_deref());
@@ -271,7 +265,6 @@ impl Inspector {
     }
 
     /// All known places, whether or not `[app] dismiss` names them.
-    #[doc(hidden)]
     pub fn entries(&self) -> Vec<Entry> {
         let mut entries = self.inventory.lock().entries();
         entries.extend(self.project.entries.iter().cloned());
@@ -308,7 +301,6 @@ impl Inspector {
     }
 
     /// The TCP ports of the app and its services.
-    #[doc(hidden)]
     pub fn listeners(&self) -> Vec<Listener> {
         let mut listeners = self.project.listeners.clone();
         let sockets = if self.known.is_some() {
@@ -323,7 +315,6 @@ impl Inspector {
     }
 
     /// Where the app and its services accept connections, also in the file system.
-    #[doc(hidden)]
     pub fn addresses(&self) -> Vec<sockets::Address> {
         let processes = self.owned().flat_map(|(_, it)| &it.app.family);
         let inodes = Vec::from_iter(processes.flat_map(Process::sockets));
@@ -349,7 +340,6 @@ impl Inspector {
     }
 
     /// Their accounts.
-    #[doc(hidden)]
     pub fn accounts(&self) -> Vec<Account> {
         let mut accounts = Vec::from_iter(self.programs().filter_map(|it| it.account.clone()));
         accounts.sort_by_key(|it| it.user);
@@ -358,7 +348,6 @@ impl Inspector {
     }
 
     /// What connects a file with the programs that run as root.
-    #[doc(hidden)]
     pub fn clues(&self) -> Clues {
         let as_root = || self.programs().filter(|it| it.app.user() == 0);
         Clues {
@@ -412,7 +401,6 @@ impl Inspector {
 
     /// Returns a warning for each unit, crontab and service of the app that the agent does not run. Call it after
     /// [`Inspector::inspect`], also if that has failed: a standby must not run them either.
-    #[doc(hidden)]
     pub fn unmanaged(&mut self) -> Vec<Finding> {
         let settings = &self.settings;
         let installation = Installation::read(&settings.node.data_dir).unwrap_or_default();

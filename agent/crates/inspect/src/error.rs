@@ -4,7 +4,6 @@ use crate::process::Process;
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
-#[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the web server, {0}, does not run as a systemd service")]

@@ -101,13 +101,11 @@ pub async fn status_of(config: &Config) -> Option<Status> {
 }
 
 /// Like [`status_at`], for the report on the data's safety.
-#[doc(hidden)]
 pub async fn safety_at(listen: SocketAddr) -> Option<Safety> {
     safety_with(listen, HeaderMap::new()).await
 }
 
 /// Like [`status_of`], for the report on the data's safety.
-#[doc(hidden)]
 pub async fn safety_of(config: &Config) -> Option<Safety> {
     safety_with(config.api.listen, credentials(config)).await
 }

@@ -23,7 +23,6 @@ const EDITS_MAX: usize = 3;
 
 /// The files of an app.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Files {
     /// Files that its user has written since it started, and that it has open for writing.
     pub written: BTreeSet<PathBuf>,

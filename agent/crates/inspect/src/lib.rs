@@ -19,52 +19,34 @@
 
 mod activity;
 pub mod app;
-#[doc(hidden)]
 pub mod containers;
 pub mod coverage;
-#[doc(hidden)]
 pub mod cron_environment;
-#[doc(hidden)]
 pub mod crontab;
 mod error;
-#[doc(hidden)]
 pub mod fetch;
 pub mod files;
-#[doc(hidden)]
 pub mod findings;
-#[doc(hidden)]
 pub mod front;
-#[doc(hidden)]
 pub mod inventory;
-#[doc(hidden)]
 pub mod marks;
-#[doc(hidden)]
 pub mod mounted;
 pub mod names;
-#[doc(hidden)]
 pub mod neighbors;
 mod pacing;
 pub mod periodic;
-#[doc(hidden)]
 pub mod recipes;
 pub mod roots;
 pub mod service;
-#[doc(hidden)]
 pub mod site;
 mod uncopied;
-#[doc(hidden)]
 pub mod units;
-#[doc(hidden)]
 pub mod unmanaged;
-#[doc(hidden)]
 pub mod update;
-#[doc(hidden)]
 pub mod volumes;
 
 pub use basic_agent_host::{process, sockets};
-#[doc(hidden)]
 pub use basic_agent_wiring::ownership;
-#[doc(hidden)]
 pub use error::Error;
 
 /// What the set-up has recorded about the app.

@@ -20,7 +20,6 @@ pub const WEB_SERVERS: &[&str] = &[
 /// Libraries with which a web server runs the app itself.
 pub(crate) const APP_MODULES: &[&str] = &["/libphp", "mod_passenger", "mod_perl", "mod_wsgi"];
 /// Programs that run a container, or forward a port into one.
-#[doc(hidden)]
 pub const CONTAINER_TOOLS: &[&str] = &[
     "conmon",
     "docker",
@@ -33,7 +32,6 @@ pub const CONTAINER_TOOLS: &[&str] = &[
     "slirp4netns",
 ];
 /// Parts of the names of images and programs that keep data which the agent cannot replicate.
-#[doc(hidden)]
 pub const STATEFUL: [&str; 22] = [
     "cassandra",
     "clickhouse",
@@ -196,7 +194,6 @@ pub fn means_state(name: &str) -> bool {
 }
 
 /// Whether a name such as `uploads` means files that users have sent.
-#[doc(hidden)]
 pub fn means_uploads(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let mut words = name.split(|c: char| !c.is_ascii_alphabetic());
@@ -208,7 +205,6 @@ pub fn means_uploads(name: &str) -> bool {
 }
 
 /// Whether a text has `part`, and no longer name that begins with it.
-#[doc(hidden)]
 pub fn has_whole(text: &str, part: &str) -> bool {
     let goes_on = |c: char| c.is_alphanumeric() || "_-".contains(c);
     text.split(part)
@@ -217,7 +213,6 @@ pub fn has_whole(text: &str, part: &str) -> bool {
 }
 
 /// Whether it is a usual name for a directory of dependencies, caches or logs.
-#[doc(hidden)]
 pub fn is_disposable_name(name: &str) -> bool {
     DISPOSABLE_DIRECTORIES.contains(&name)
 }
@@ -259,7 +254,6 @@ pub fn is_code(path: &Path) -> bool {
 }
 
 /// Whether it is named like a file that an operator edits.
-#[doc(hidden)]
 pub fn is_edited(path: &Path) -> bool {
     has_extension(path, EDITED_EXTENSIONS) || file_name(path).starts_with(".env")
 }

@@ -117,7 +117,6 @@ fn stateful_product(unit: &str, programs: &[&str], address: &Address) -> Option<
 }
 
 /// Whether the name of a unit or of one of its programs suggests a product that keeps data.
-#[doc(hidden)]
 pub fn may_be_store(unit: &str, app: &App) -> bool {
     let mut own = app.family.iter().map(|it| &*it.name).chain([unit]);
     own.any(|name| names::STATEFUL.iter().any(|word| name.starts_with(word)))

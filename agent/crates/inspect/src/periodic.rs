@@ -80,7 +80,6 @@ impl Inspections {
     }
 
     /// The ports of the app and its services, as last seen.
-    #[doc(hidden)]
     pub fn listeners(&self) -> watch::Receiver<Vec<Listener>> {
         self.listeners.subscribe()
     }
@@ -128,7 +127,6 @@ impl Inspections {
     }
 
     /// Keeps telling the other nodes what this one has that no backup can hold. Never returns.
-    #[doc(hidden)]
     pub async fn publish(self: Arc<Self>, records: Records, cluster: Cluster) {
         let mut results = self.last.subscribe();
         while results.changed().await.is_ok() {
@@ -152,7 +150,6 @@ impl Inspections {
     }
 
     /// The last result as JSON, with the kinds of its findings.
-    #[doc(hidden)]
     pub fn exact_report(&self) -> Value {
         let report = self.current();
         let mut body = json!(report.inspection);

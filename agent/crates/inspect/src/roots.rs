@@ -26,7 +26,6 @@ const FIRST_PERSON: u32 = 1000;
 
 /// A directory in which the app may keep files.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Root {
     /// The directory, without symbolic links.
     pub path: PathBuf,
@@ -38,7 +37,6 @@ pub struct Root {
 
 /// An account of this host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Account {
     /// Its name.
     pub name: String,
@@ -46,7 +44,6 @@ pub struct Account {
     pub user: u32,
     /// The number of its group.
     pub group: u32,
-    #[doc(hidden)]
     pub home: PathBuf,
     /// It is neither root nor a person's.
     pub is_for_service: bool,
@@ -90,7 +87,6 @@ impl Account {
     }
 
     /// Like [`Account::may_own`], for a fact.
-    #[doc(hidden)]
     pub fn may_own_file(&self, file: &Stat) -> bool {
         file.user == self.user || file.group == self.group && file.mode & 0o020 != 0
     }
@@ -101,7 +97,6 @@ impl Account {
 pub struct Roots {
     directories: Vec<Root>,
     /// Files that may be the app's databases, wherever they are.
-    #[doc(hidden)]
     pub databases: BTreeSet<PathBuf>,
     /// The working directory, if it is a home or another that may hold more than the app.
     shared: Option<PathBuf>,
@@ -245,7 +240,6 @@ impl Roots {
     }
 
     /// Adds the directories that a scan has found to be those of a service's account, wherever they are.
-    #[doc(hidden)]
     pub fn add_owned(&mut self, programs: &[String], account: &Account, tops: &[PathBuf]) {
         let is_related = |path: &Path| {
             path.iter()
@@ -293,7 +287,6 @@ pub fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 /// The existing paths that match a pattern with `*` and `?`, in order. As in a shell, those match no hidden name.
-#[doc(hidden)]
 pub fn matching(pattern: &Path) -> Vec<PathBuf> {
     let mut found = vec![PathBuf::new()];
     for part in pattern {

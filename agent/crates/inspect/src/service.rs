@@ -9,7 +9,6 @@ use super::sockets::{Address, Socket};
 
 /// A kind of server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Service {
     /// PostgreSQL.
     Postgres,
@@ -41,7 +40,6 @@ const KNOWN: [(Service, &[&str], u16, &str); 4] = [
 
 /// A server on this host.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Server {
     /// The server's kind.
     pub service: Service,
@@ -53,7 +51,6 @@ pub struct Server {
 
 /// A connection of the app to a server.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Connection {
     /// The server's kind.
     pub service: Service,
@@ -75,13 +72,11 @@ impl Service {
         known.map_or(0, |(_, _, port, _)| *port)
     }
 
-    #[doc(hidden)]
     pub fn of_program(name: &str) -> Option<Self> {
         let known = KNOWN.iter().find(|(_, names, ..)| names.contains(&name));
         known.map(|(service, ..)| *service)
     }
 
-    #[doc(hidden)]
     pub fn usually_at(address: &Address) -> Option<Self> {
         let known = KNOWN.iter().find(|(_, _, port, name)| match address {
             Address::Ip(address) => address.port() == *port,
@@ -131,7 +126,6 @@ impl Server {
     }
 
     /// One that has no address in this network namespace.
-    #[doc(hidden)]
     pub fn unreachable(service: Service, process: Process) -> Self {
         Self {
             service,
@@ -155,7 +149,6 @@ fn address_in_title(process: &Process) -> Option<Address> {
 
 impl Connection {
     /// `None` unless the socket leads to a known kind of server.
-    #[doc(hidden)]
     pub fn of(socket: &Socket, servers: &[Server]) -> Option<Self> {
         let address = socket.remote.clone()?;
         let is_local = match (&address, &socket.local) {

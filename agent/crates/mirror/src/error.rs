@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use basic_os::program::{Failure, Program};
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     #[error("cannot use {path}: {1}", path = .0.display())]
     File(PathBuf, io::Error),

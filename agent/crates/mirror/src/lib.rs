@@ -9,8 +9,6 @@
 //! `programs` finds what the app consists of, [`validation`] has those programs check their settings, and `exchange`
 //! tells the nodes about each other.
 //! This crate knows nothing of how the app is supervised, or of how a host is set up.
-//! It is internal to Basic Agent, and its paths may change in any release.
-#![doc(hidden)]
 
 pub mod archive;
 pub mod blueprint;

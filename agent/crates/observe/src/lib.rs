@@ -18,7 +18,6 @@
 //! node. The HTTP handlers are not here: the `api` crate calls into these modules.
 
 pub mod alerts;
-#[doc(hidden)]
 pub mod builds;
 pub mod events;
 mod fan_out;
@@ -49,5 +48,4 @@ fn seeded() -> proptest::test_runner::Config {
     }
 }
 
-#[doc(hidden)]
 pub use findings::address::note_own_address;

@@ -83,7 +83,6 @@ impl Connector {
     ///
     /// # Errors
     /// If the peer refuses them, or this host has no route to it.
-    #[doc(hidden)]
     pub async fn count_lost_handshakes(
         &self,
         address: SocketAddr,

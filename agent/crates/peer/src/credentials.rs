@@ -116,7 +116,6 @@ impl Credentials {
 
     /// Connects only to agents with the same `scope`, which is appended to the protocols' names. [`Protocol::Join`]
     /// is exempt, so that agents can learn why the other protocols are refused.
-    #[doc(hidden)]
     #[must_use]
     pub fn scoped(self, scope: &str) -> Credentials {
         Credentials {

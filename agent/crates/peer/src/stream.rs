@@ -120,7 +120,6 @@ impl PeerStream {
     ///
     /// # Errors
     /// The other side has closed the socket.
-    #[doc(hidden)]
     pub fn limit_unsent_data(&self) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         SockRef::from(self.tls.get_ref().0.get_ref()).set_tcp_notsent_lowat(32 << 10)?;

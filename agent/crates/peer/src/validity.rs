@@ -11,7 +11,6 @@ const WARNING_MAX: Duration = Duration::from_secs(21 * 24 * 3600);
 
 /// The dates of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Validity {
     /// The start of its validity.
     pub not_before: SystemTime,

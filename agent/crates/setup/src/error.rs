@@ -12,7 +12,6 @@ use basic_membership::{IdentityError, NodeId};
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Why a step of a set-up failed.
-#[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{what}. Nothing was changed\n  next: {next}")]
@@ -38,7 +37,6 @@ pub enum Error {
 }
 
 /// An obstacle to a set-up, with what the operator can do about it.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq)]
 pub struct Refusal {
     pub(crate) what: String,
@@ -248,7 +246,6 @@ pub enum SetupError {
 
 impl SetupError {
     /// The process's exit code.
-    #[doc(hidden)]
     pub fn code(&self) -> u8 {
         match self {
             Self::FileExists { .. }

@@ -15,46 +15,28 @@
 //! - `public`: keeps the site's own addresses working on every node.
 //! - `configure`, `uninstall`: later changes to the host, as further steps in the same journal, and its reversal.
 
-#[doc(hidden)]
 pub mod apply;
-#[doc(hidden)]
 pub mod configure;
-#[doc(hidden)]
 pub mod containers;
 mod error;
 mod host;
-#[doc(hidden)]
 pub mod id;
-#[doc(hidden)]
 pub mod join;
-#[doc(hidden)]
 pub mod journal;
 mod loader;
-#[doc(hidden)]
 pub mod node;
-#[doc(hidden)]
 pub mod plan;
-#[doc(hidden)]
 pub mod platform;
-#[doc(hidden)]
 pub mod preflight;
-#[doc(hidden)]
 pub mod public;
-#[doc(hidden)]
 pub mod reach;
 mod recover;
-#[doc(hidden)]
 pub mod replaced;
-#[doc(hidden)]
 pub mod reproduce;
-#[doc(hidden)]
 pub mod standby;
 mod steps;
-#[doc(hidden)]
 pub mod systemd;
-#[doc(hidden)]
 pub mod takeover;
-#[doc(hidden)]
 pub mod uninstall;
 
 use std::net::SocketAddr;
@@ -63,12 +45,10 @@ use basic_agent_backup::Console;
 use basic_agent_config::{Config, Printable};
 
 pub use basic_agent_inspect as inspect;
-#[doc(hidden)]
 pub use basic_agent_inspect::{fetch, inventory};
 pub use error::{Error, Refusal, SetupError};
 
 /// The person who runs the set-up.
-#[doc(hidden)]
 pub trait Operator: Console {
     /// Asks whether to go on.
     fn confirms(&mut self) -> bool;
@@ -81,7 +61,6 @@ pub trait Operator: Console {
 }
 
 /// Runs a step on this thread, which is enough for one request at a time.
-#[doc(hidden)]
 pub fn block_on<T>(step: impl Future<Output = T>) -> Result<T, Error> {
     basic_agent_host::block_on(step).map_err(Error::Runtime)
 }

@@ -20,7 +20,6 @@ use tracing::{info, warn};
 const FILE_NAME: &str = "database.served";
 /// The set-up leaves this file in the new data directory of a node whose cluster was replaced. Its database was a
 /// cluster's, and may give way all the same.
-#[doc(hidden)]
 pub const REPLACED_FILE_NAME: &str = "database.replaced";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BACKOFF_MIN: Duration = Duration::from_secs(1);

@@ -30,7 +30,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// How a member is set up.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Choices {
     /// Its settings, as a configuration file.
     pub settings: String,
@@ -53,23 +52,18 @@ pub struct Choices {
     /// The version of the app that `deploy` has last installed there. Only a backup has it.
     pub version: Option<String>,
     /// The cluster's generation. Only a backup has it.
-    #[doc(hidden)]
     pub generation: Generation,
     /// The content of [`SITE_FILE`], if the app has a web server.
-    #[doc(hidden)]
     pub site: Option<String>,
     /// The scripts of deployments and jobs.
-    #[doc(hidden)]
     pub scripts: Vec<NamedFile>,
     /// A new node must run `[deploy] update` before its app starts.
-    #[doc(hidden)]
     pub has_deployed: bool,
     /// Unset by releases up to 0.2.0, in whose `settings` a missing key stands for another default.
     pub has_safe_defaults: bool,
 }
 
 /// The file in the data directory in which the agent keeps a copy of its web server's configuration.
-#[doc(hidden)]
 pub const SITE_FILE: &str = "site.json";
 
 impl Choices {
@@ -93,7 +87,6 @@ impl Choices {
     }
 
     /// A hash of the web server's files that define the sites. The nodes of a cluster have the same.
-    #[doc(hidden)]
     pub fn sites_digest(&self) -> serde_json::Result<blake3::Hash> {
         #[derive(Deserialize)]
         struct Site {
@@ -115,7 +108,6 @@ impl Choices {
     }
 
     /// The keys of `[api]` that keep it as closed as the member's, with their values.
-    #[doc(hidden)]
     pub fn access(&self) -> Vec<(&'static str, String)> {
         let settings = self.document().unwrap_or_default();
         let value = |key| Some((key, settings.get("api")?.get(key)?.as_str()?.to_owned()));

@@ -72,7 +72,6 @@ pub fn open(
 }
 
 /// Like [`open`]. With `primary`, the database leaves replication to it.
-#[doc(hidden)]
 pub fn open_with(
     settings: basic_sql::Config,
     primary: Option<Primary>,
@@ -158,7 +157,6 @@ pub async fn write_gate(
 }
 
 /// The gate of topology `per-node`.
-#[doc(hidden)]
 pub async fn per_node_gate(database: &Database) -> Arc<dyn WriteGate> {
     let known =
         |nodes: &Option<BTreeSet<String>>| nodes.as_ref().is_some_and(|nodes| !nodes.is_empty());

@@ -37,7 +37,6 @@ pub fn settings(config: &Config, app: &ApplicationConfig) -> Option<basic_direct
 }
 
 /// Like [`settings`], from [`Settings`].
-#[doc(hidden)]
 pub fn settings_for(settings: &Settings) -> Option<basic_directories::Config> {
     let directories = &settings.directories;
     if directories.paths.is_empty() || settings.node.is_witness() {
@@ -76,7 +75,6 @@ pub fn open(
 
 /// Like [`open`]. With `sqlite`, backups include the SQLite files in the directories. With `voter`, the writer
 /// record decides whose copy makes a file durable.
-#[doc(hidden)]
 pub fn open_with(
     settings: &basic_directories::Config,
     sqlite: Option<Box<dyn SqliteAccess>>,

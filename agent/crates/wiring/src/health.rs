@@ -54,7 +54,6 @@ pub async fn announce(cluster: Cluster, mut health: watch::Receiver<AppHealth>) 
 /// A web server in front of the app accepts connections while the app is down, and keeps them open while its agent
 /// stops. So the proxies go by what that agent announces. A standby announces it in advance, which makes the delay of
 /// gossip harmless.
-#[doc(hidden)]
 pub fn delay(cluster: &Cluster, node: &str) -> Option<String> {
     let members = cluster.members();
     let writer = members

@@ -22,7 +22,6 @@ const VOTE_WAIT: Duration = Duration::from_secs(10);
 
 /// Everything that a response may have to wait for.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Holds {
     own: EndpointId,
     directories: Option<Directories>,
@@ -56,7 +55,6 @@ impl Holds {
     ///
     /// # Errors
     /// Those may be lost.
-    #[doc(hidden)]
     pub async fn hold_unread(&self, since: Instant) -> Result<(), String> {
         if self.is_released(since, true) {
             return Ok(());
@@ -118,7 +116,6 @@ impl Holds {
 
 /// What a node's writes to the database and to Redis wait for, so that no process on another node learns of a file
 /// before it is there. `None` if there are no files, or all processes run on one node.
-#[doc(hidden)]
 pub fn barrier(settings: &Settings, directories: Option<&Directories>) -> Option<Barrier> {
     let directories = directories
         .filter(|_| crate::primary::runs_on_all_nodes(settings))?

@@ -35,51 +35,38 @@
 //! - [`settings`]: converts the settings to each crate's configuration.
 
 pub mod adoption;
-#[doc(hidden)]
 pub mod attendance;
-#[doc(hidden)]
 pub mod budget;
 pub mod choices;
 pub mod database;
-#[doc(hidden)]
 pub mod databases;
 pub mod directories;
 pub mod error;
-#[doc(hidden)]
 pub mod forwarding;
-#[doc(hidden)]
 pub mod generations;
 pub mod health;
 pub mod hold;
 pub mod isolation;
 pub mod locality;
-#[doc(hidden)]
 pub mod maintenance_page;
 mod multiplex;
-#[doc(hidden)]
 pub mod named_file;
 pub mod namesake;
-#[doc(hidden)]
 pub mod ownership;
-#[doc(hidden)]
 pub mod packet_loss;
 pub mod pause;
 pub mod peers;
-#[doc(hidden)]
 pub mod port_relay;
 pub mod primary;
 pub mod probes;
 pub mod readiness;
 pub mod redis;
-#[doc(hidden)]
 pub mod rehearsal;
 pub mod reload;
-#[doc(hidden)]
 pub mod restores;
 pub mod routing;
 mod servers;
 pub mod settings;
-#[doc(hidden)]
 pub mod static_files;
 mod stores;
 pub mod targets;
@@ -94,5 +81,4 @@ pub use basic_agent_control::{clock, scrub};
 pub use tunnel::relay;
 pub use upstream::tls::{EncryptedAppError, tls_trusting};
 
-#[doc(hidden)]
 pub use tunnel::client::PortTunnels;

@@ -27,7 +27,6 @@ pub async fn answer(incoming: mpsc::Receiver<Incoming>, cluster: Cluster) {
 }
 
 /// Like [`answer`], for an agent of any generation.
-#[doc(hidden)]
 pub async fn answer_as(
     mut incoming: mpsc::Receiver<Incoming>,
     cluster: Cluster,
@@ -54,7 +53,6 @@ pub async fn ask(connector: &Connector, address: SocketAddr) -> io::Result<Optio
 }
 
 /// Asks the agent at `address` for its generation. The connector's scope does not matter.
-#[doc(hidden)]
 pub async fn ask_generation(connector: &Connector, address: SocketAddr) -> io::Result<Generation> {
     Ok(exchange(connector, address).await?.1)
 }

@@ -106,7 +106,6 @@ pub fn open(
 
 /// A [`Primary`] that does not run yet. The database and the directories are built from it, and its task needs the
 /// directories in turn.
-#[doc(hidden)]
 pub struct OpenedPrimary {
     pub primary: Primary,
     conditions: Conditions,

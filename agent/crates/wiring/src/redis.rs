@@ -63,7 +63,6 @@ impl RedisNode {
     }
 
     /// Like [`RedisNode::open`], from [`Settings`]. `address` is this node's peer address.
-    #[doc(hidden)]
     pub fn new(
         settings: &Settings,
         conditions: Conditions,

@@ -52,7 +52,6 @@ pub fn restrict(settings: &mut DocumentMut) {
 
 /// Removes the settings that name a key or a credential from the tables that [`restrict`] drops. Their other
 /// settings stay, because the set-up still has to find their units and crontab lines.
-#[doc(hidden)]
 pub fn remove_outward_files(settings: &mut DocumentMut) {
     settings.remove("backup");
     for (name, item) in settings.iter_mut() {
@@ -68,7 +67,6 @@ pub fn remove_outward_files(settings: &mut DocumentMut) {
 }
 
 /// Removes the variables and the shared files of the app and its services.
-#[doc(hidden)]
 pub fn remove_app_secrets(settings: &mut DocumentMut) {
     settings.remove("files");
     if let Some(app) = settings.get_mut("app").and_then(Item::as_table_mut) {

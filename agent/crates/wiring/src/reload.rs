@@ -123,7 +123,6 @@ impl Reloader {
     }
 
     /// The cluster-wide keys whose values this node overrides with others.
-    #[doc(hidden)]
     pub async fn ignored(&self) -> Vec<String> {
         self.live.lock().await.ignored()
     }
@@ -134,7 +133,6 @@ impl Reloader {
     }
 
     /// The keys that the node's file changes now and that need a restart. This blocks, and applies nothing.
-    #[doc(hidden)]
     pub fn restart_required_by_file(&self) -> Result<Vec<String>, ConfigErrors> {
         Ok(self.startup.reread()?.restart_required().to_vec())
     }

@@ -63,7 +63,6 @@ pub async fn feed_serving(
 }
 
 /// Like [`feed_serving`]. `run_on` is this node's setting, which differs from that of others while it is being changed.
-#[doc(hidden)]
 pub async fn feed_placed(
     cluster: Cluster,
     registry: Registry,

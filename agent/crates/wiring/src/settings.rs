@@ -47,7 +47,6 @@ pub fn membership(
     Ok(settings)
 }
 
-#[doc(hidden)]
 pub fn roster_file(config: &Config) -> std::path::PathBuf {
     config.node.data_dir.join("roster.json")
 }
@@ -198,7 +197,6 @@ pub fn probe(config: &Config, app: Target) -> ProbeConfig {
 }
 
 /// The probe of a service, which has the app's pace.
-#[doc(hidden)]
 pub fn service_probe(config: &Config, target: Target, health: &WebhookUrl) -> ProbeConfig {
     let path = PathAndQuery::try_from(health.path_and_query());
     pace(config).probe(
@@ -208,7 +206,6 @@ pub fn service_probe(config: &Config, target: Target, health: &WebhookUrl) -> Pr
 }
 
 /// The target of a service's health check.
-#[doc(hidden)]
 pub async fn service(health: &WebhookUrl) -> Result<Target, RunError> {
     let host = health.host_port();
     let addresses = resolve(host).await?;
@@ -263,7 +260,6 @@ pub async fn app(config: &Config) -> Result<Target, RunError> {
 ///
 /// # Errors
 /// As for [`app`].
-#[doc(hidden)]
 pub async fn site(settings: &basic_agent_config::Settings) -> Result<Target, RunError> {
     let app = app(settings).await?;
     Ok(crate::upstream::entrances::target(app, settings)?)
@@ -273,7 +269,6 @@ pub async fn site(settings: &basic_agent_config::Settings) -> Result<Target, Run
 ///
 /// # Errors
 /// TLS cannot be set up.
-#[doc(hidden)]
 pub fn local_tls(port: u16, name: Option<&str>) -> Result<Target, RunError> {
     Ok(tls::on_loopback(
         (std::net::Ipv4Addr::LOCALHOST, port).into(),
@@ -285,7 +280,6 @@ pub fn local_tls(port: u16, name: Option<&str>) -> Result<Target, RunError> {
 ///
 /// # Errors
 /// The name is invalid.
-#[doc(hidden)]
 pub fn own_tls(address: std::net::SocketAddr, name: Option<&str>) -> Result<Target, RunError> {
     Ok(tls::on_loopback(address, name)?)
 }
@@ -316,7 +310,6 @@ fn bytes(size: bytesize::ByteSize) -> usize {
     usize::try_from(size.as_u64()).unwrap_or(usize::MAX)
 }
 
-#[doc(hidden)]
 pub use crate::upstream::tls::observe_tls;
 
 #[cfg(test)]

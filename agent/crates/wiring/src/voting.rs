@@ -56,7 +56,6 @@ pub fn open_with(
 }
 
 /// Like [`open_with`], from [`Settings`].
-#[doc(hidden)]
 pub fn open_voter(
     settings: &Settings,
     cluster: &Cluster,

@@ -70,19 +70,16 @@ impl Writer {
     }
 
     /// Adds the further database servers, which follow this writer.
-    #[doc(hidden)]
     pub fn with_databases(self, databases: Databases) -> Self {
         Self { databases, ..self }
     }
 
     /// The further database servers.
-    #[doc(hidden)]
     pub fn databases(&self) -> &Databases {
         &self.databases
     }
 
     /// Adds the nodes' conditions, from which the reason for a refusal follows.
-    #[doc(hidden)]
     pub fn with_conditions(self, conditions: Conditions, settings: &Settings) -> Self {
         Self {
             conditions: Some(conditions),
@@ -92,13 +89,11 @@ impl Writer {
     }
 
     /// Why a request that only `node` may serve must wait, as far as this node knows.
-    #[doc(hidden)]
     pub fn delay(&self, node: &str) -> Option<String> {
         crate::health::reported_delay(self.conditions.as_ref()?, node)
     }
 
     /// Whether this node loses many packets to the others.
-    #[doc(hidden)]
     pub fn is_lossy(&self) -> bool {
         let conditions = self.conditions.as_ref();
         conditions.is_some_and(|conditions| conditions.has(ConditionKind::PacketLoss))
@@ -110,7 +105,6 @@ impl Writer {
     }
 
     /// The writer's name, as it changes. `None` if this cluster never has one.
-    #[doc(hidden)]
     pub fn changes(&self) -> Option<watch::Receiver<Option<String>>> {
         match &self.bare {
             Some(bare) => bare.writer_changes(),
@@ -151,14 +145,12 @@ impl Writer {
     }
 
     /// Hands the role to `node` by a vote, which loses no acknowledged write, and then those of the further servers.
-    #[doc(hidden)]
     pub async fn hand_over(&self, node: &str) -> Result<(), Error> {
         self.change(node, Consent::Vote).await?;
         self.databases.hand_over(node).await
     }
 
     /// Checks that `wanted` would keep the role. Without it, chooses the best such node.
-    #[doc(hidden)]
     pub fn successor(&self, wanted: Option<&str>) -> Result<String, Error> {
         let mut able = match (&self.bare, self.replicated()) {
             (Some(bare), _) => bare.successors(),
@@ -272,7 +264,6 @@ pub fn only_on_writer(gate: Arc<dyn WriteGate>) -> Arc<dyn WriteGate> {
 }
 
 /// Like [`only_on_writer`], and makes requests wait while the writer announces that its app cannot serve.
-#[doc(hidden)]
 pub fn only_on_ready_writer(
     gate: Arc<dyn WriteGate>,
     conditions: Conditions,

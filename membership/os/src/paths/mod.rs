@@ -175,7 +175,6 @@ pub fn names(path: impl AsRef<Path>) -> io::Result<Vec<OsString>> {
 }
 
 /// `None` if the path does not exist. Every other error stays one, because it does not show that nothing is there.
-#[doc(hidden)]
 pub fn if_present<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
     match outcome {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -6,7 +6,6 @@
 //! A leased command is also killed when the caller stops writing to the socket, so it cannot outlast a frozen agent.
 
 mod engine_client;
-#[doc(hidden)]
 pub mod launch;
 pub mod reaper;
 mod user;
@@ -38,12 +37,10 @@ pub use user::User;
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time of the last renewal.
-#[doc(hidden)]
 pub type Lease = watch::Receiver<tokio::time::Instant>;
 
 /// How a command is run.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Options {
     pub stop_timeout: Duration,
     /// The command is stopped with SIGINT instead of SIGTERM.
@@ -97,7 +94,6 @@ impl Process {
         Self::spawn_with(words, variables, Options::new(stop_timeout), on_line)
     }
 
-    #[doc(hidden)]
     pub fn spawn_with(
         words: &[String],
         variables: Vec<(String, String)>,
@@ -192,7 +188,6 @@ impl Process {
     }
 
     /// The command's pid; `None` if it could not be executed.
-    #[doc(hidden)]
     pub async fn pid(&mut self) -> Option<Pid> {
         if self.pid.is_none() {
             self.pid = Pid::from_raw(self.socket.read_i32().await.ok()?);
@@ -227,7 +222,6 @@ impl Process {
     }
 
     /// Like [`Process::stop`], and returns the exit code.
-    #[doc(hidden)]
     pub async fn end(&mut self) -> i32 {
         let _ = self.socket.write_u8(reaper::STOP).await;
         self.wait().await
@@ -245,7 +239,6 @@ pub fn is_executable(program: &str) -> bool {
 }
 
 /// On Linux this still works after a package upgrade has replaced the file.
-#[doc(hidden)]
 pub fn own_binary() -> io::Result<PathBuf> {
     if cfg!(target_os = "linux") {
         Ok("/proc/self/exe".into())

@@ -25,7 +25,6 @@ use crate::unit::Unit;
 /// The exit code of a command that SIGKILL ended.
 pub(super) const KILLED: i32 = 128 + 9;
 /// How long a leased command may run after the last renewal.
-#[doc(hidden)]
 pub const LEASE: Duration = Duration::from_secs(3);
 /// What the caller writes to the socket.
 pub(super) const RENEW: u8 = 0;
@@ -91,7 +90,6 @@ pub async fn run_unit(name: &str, stop_timeout: Duration, is_leased: bool) -> io
 }
 
 /// Processes that are the children of a manager, such as systemd or a container engine.
-#[doc(hidden)]
 pub trait Managed {
     /// Returns the main process, or 0.
     fn start(&self) -> impl Future<Output = io::Result<i32>>;
@@ -127,7 +125,6 @@ impl Managed for Unit {
 }
 
 /// Like [`run_with`], for what `finding` returns.
-#[doc(hidden)]
 pub async fn run_managed(
     name: &str,
     finding: impl Future<Output = impl Managed>,

@@ -26,20 +26,17 @@ impl Primary {
     }
 
     /// Waits until [`Primary::is_open_writer`] holds.
-    #[doc(hidden)]
     pub async fn until_open_writer(&self) {
         let _ = self.0.is_open_writer.subscribe().wait_for(|it| *it).await;
     }
 
     /// Whether this node is the writer, and another could take the role over.
-    #[doc(hidden)]
     pub fn can_hand_over(&self) -> bool {
         let view = self.view();
         view.own.role == Role::Open && view.election.is_needed()
     }
 
     /// Closes the connections of this writer's clients, and admits no more until the agent restarts.
-    #[doc(hidden)]
     pub fn refuse_clients(&self) {
         self.update(|view| view.refuses_clients = true);
     }

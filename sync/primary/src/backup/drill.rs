@@ -18,7 +18,6 @@ use crate::{Config, Launcher, Result};
 
 /// What was checked in a restored database.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Checked {
     /// The product, and a server's version.
     pub engine: String,

@@ -15,7 +15,6 @@ use crate::{Config, Result};
 
 /// The database as it was at the end of a stream.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Replayed {
     /// What a restore of the database takes: an SQL script, or SQLite's file.
     pub database: Option<PathBuf>,

@@ -20,14 +20,12 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Primary {
     /// Fails unless the [`crate::Replay`] with this id is beside this node's data, and that data is the cluster's.
-    #[doc(hidden)]
     pub fn check_rollback(&self, id: &str) -> Result<()> {
         self.workspace(id).map(drop)
     }
 
     /// Makes this node the writer, with the data of a prepared [`crate::Replay`]. Returns where the old data is. The
     /// standbys then make new copies.
-    #[doc(hidden)]
     pub async fn roll_back(&self, id: &str) -> Result<PathBuf> {
         let workspace = self.workspace(id)?;
         if workspace.read(COMPLETE)?.is_none() {

@@ -111,7 +111,6 @@ impl Primary {
     }
 
     /// Notes that the app has responded to a write request.
-    #[doc(hidden)]
     pub fn count_write(&self) {
         if !self.has_served_writes() {
             self.0.writes.fetch_add(1, Relaxed);

@@ -21,7 +21,6 @@ const SERVER: &str = "server";
 /// A copy, and how its container would run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Image {
     /// The copy's directory.
     #[serde(skip)]

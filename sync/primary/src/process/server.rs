@@ -16,7 +16,6 @@ use crate::process::tool::Tool;
 
 /// A database server to run.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Launch {
     /// The program and its arguments.
     pub words: Vec<String>,
@@ -27,7 +26,6 @@ pub struct Launch {
     /// Cancelling this token stops the server.
     pub stop: CancellationToken,
     /// While this is true, a request to stop may hang the server, as it does MariaDB during its start.
-    #[doc(hidden)]
     pub is_starting: Arc<AtomicBool>,
 }
 

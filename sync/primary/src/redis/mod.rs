@@ -74,7 +74,6 @@ const REST_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The settings of one node.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct Config {
     /// This node's name.
     pub node: String,
@@ -174,13 +173,11 @@ impl Redis {
 
     /// Sets another way to the peer's [`Redis::serve`], for the relay's clients only. A standby's connection must be
     /// its own, because closing it fences the node.
-    #[doc(hidden)]
     pub fn set_client_connector(&self, connect: Connect) {
         self.0.connect_client.get_or_init(|| connect);
     }
 
     /// Makes the requests of this node's clients wait at `barrier`. Call it before the relay runs.
-    #[doc(hidden)]
     pub fn set_barrier(&self, barrier: basic_sql::Barrier) {
         self.0.barrier.get_or_init(|| barrier);
     }
@@ -200,13 +197,11 @@ impl Redis {
     }
 
     /// The runtime that should own the next connection of a peer's clients.
-    #[doc(hidden)]
     pub fn next_runtime(&self) -> tokio::runtime::Handle {
         self.0.threads.next_runtime()
     }
 
     /// Sets whether this node loses many packets to the others.
-    #[doc(hidden)]
     pub fn set_lossy(&self, is_lossy: bool) {
         self.update(|view| view.is_lossy = is_lossy);
     }

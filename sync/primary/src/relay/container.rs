@@ -28,7 +28,6 @@ pub struct Entrance {
 
 impl Primary {
     /// Listens there, and returns the task that serves the clients, as those of another host.
-    #[doc(hidden)]
     pub fn serve_container(
         &self,
         entrance: &Entrance,
@@ -42,7 +41,6 @@ impl Primary {
 impl Redis {
     /// Listens there, and returns the task that serves the clients. They count as local, because the images' entry
     /// scripts turn the protected mode off.
-    #[doc(hidden)]
     pub fn serve_container(
         &self,
         entrance: &Entrance,

@@ -161,13 +161,11 @@ impl Primary {
     ///
     /// # Errors
     /// If no node accepts writes.
-    #[doc(hidden)]
     pub async fn admit_anywhere(&self) -> Result<()> {
         self.admit_by(|access| &access.database_route).await
     }
 
     /// Whether a read should wait like a write, because a handover is about to close the connection that it would use.
-    #[doc(hidden)]
     pub fn holds_reads(&self) -> bool {
         let is_pending = self.0.access.borrow().database_route == Route::Pending;
         // Half of the queue stays free for the writes.

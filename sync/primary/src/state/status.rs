@@ -73,7 +73,6 @@ pub(crate) struct Status {
 /// What the agent knows about its node beyond the database, and the election must respect.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[doc(hidden)]
 pub struct HostReport {
     /// See [`Report::is_second_choice`].
     pub is_second_choice: bool,

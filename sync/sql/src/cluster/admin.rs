@@ -42,7 +42,6 @@ pub struct Verification {
 /// The values that merges have discarded.
 #[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 #[schema(as = database::LostValues)]
 pub struct LostValues {
     /// By node, oldest first. Nodes that merged at the same time may list the same values.
@@ -70,7 +69,6 @@ impl Database {
     }
 
     /// The nodes to which the writer can hand over and which would keep the role, the best first.
-    #[doc(hidden)]
     pub fn successors(&self) -> Vec<String> {
         match self.primary() {
             Some(primary) => primary.successors(),
@@ -79,7 +77,6 @@ impl Database {
     }
 
     /// Makes `node` the writer, and waits until it accepts writes.
-    #[doc(hidden)]
     pub async fn change_writer(&self, node: &str, consent: Consent) -> Result<()> {
         if let Some(primary) = self.primary() {
             return primary.change_writer(node, consent).await;

@@ -39,13 +39,11 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(30);
 const SUPPLEMENT_BYTES_MAX: u64 = 64 << 20;
 
 /// A backup of the database, to be read.
-#[non_exhaustive]
 pub struct Backup {
     content: Box<dyn Read + Send + Sync>,
     /// What it lacks, in words.
     pub omitted: Vec<String>,
     /// The same, with the reasons.
-    #[doc(hidden)]
     pub omissions: Vec<Omission>,
 }
 
@@ -61,7 +59,6 @@ impl Backup {
 
 /// How a backup is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Restore {
     /// Writes its rows again. A database without tables receives everything.
     RollBack {
@@ -78,7 +75,6 @@ pub enum Restore {
 /// What a restore changed.
 #[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 #[schema(as = database::Restored)]
 pub struct Restored {
     /// The tables that were restored.

@@ -6,12 +6,10 @@ use std::sync::Arc;
 use super::Database;
 
 /// Returns what a write must wait for before another node may see it, or `None` if that is nothing.
-#[doc(hidden)]
 pub type Barrier = Arc<dyn Fn() -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> + Send + Sync>;
 
 impl Database {
     /// Makes the changes that peers pull from this node wait at `barrier`.
-    #[doc(hidden)]
     pub fn set_barrier(&self, barrier: Barrier) {
         self.0.barrier.get_or_init(|| barrier);
     }

@@ -1,7 +1,6 @@
 //! What a request to change the writer may risk.
 
 /// Whether a change of the writer needs the voters' agreement.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Consent {
     /// The change loses no acknowledged write, or it fails.
@@ -14,7 +13,6 @@ pub enum Consent {
 ///
 /// Only the routes behind `basic-agent database writer NODE --lose-writes` may obtain one. `.clippy.toml` forbids its
 /// constructor everywhere else.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Override(());
 

@@ -38,7 +38,6 @@ pub struct Permit {
 
 /// What became of a write whose response was held.
 #[derive(Debug, PartialEq)]
-#[non_exhaustive]
 pub enum Acknowledgement {
     /// It is readable on every serving node.
     Replicated,

@@ -125,7 +125,6 @@ impl Database {
     }
 
     /// Like [`Database::new`]. With `primary`, a shared database leaves replication to it.
-    #[doc(hidden)]
     pub fn with_primary(
         config: Config,
         connect: Connect,
@@ -237,7 +236,6 @@ impl Database {
     }
 
     /// The writer of [`Database::report`], as it changes.
-    #[doc(hidden)]
     pub fn writer_changes(&self) -> watch::Receiver<Option<String>> {
         self.primary()
             .and_then(Primary::writer_changes)

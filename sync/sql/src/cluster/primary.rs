@@ -24,7 +24,6 @@ pub trait Primary: Send + Sync {
     fn failover(&self) -> Failover;
     fn is_ready(&self) -> bool;
     fn serving(&self) -> watch::Receiver<Option<BTreeSet<String>>>;
-    #[doc(hidden)]
     fn writer_changes(&self) -> Option<watch::Receiver<Option<String>>> {
         None
     }
@@ -36,7 +35,6 @@ pub trait Primary: Send + Sync {
     async fn plan(&self) -> Result<Plan>;
     async fn change_writer(&self, node: &str, consent: Consent) -> Result<()>;
     fn may_hold_only_copy(&self, node: &str) -> bool;
-    #[doc(hidden)]
     fn successors(&self) -> Vec<String> {
         Vec::new()
     }
@@ -45,7 +43,6 @@ pub trait Primary: Send + Sync {
     /// Appends a dump to `file`, and returns what it lacks.
     async fn backup(&self, file: &File) -> Result<Vec<String>>;
     /// Like [`Primary::backup`], with the reasons.
-    #[doc(hidden)]
     async fn backup_and_report(&self, file: &File) -> Result<Vec<Omission>> {
         Ok(Omission::of_stored(None, &self.backup(file).await?))
     }

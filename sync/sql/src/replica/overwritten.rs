@@ -24,7 +24,6 @@ const LISTED_BYTES_MAX: usize = 8 << 20;
 
 /// Values of one row that no database has any more.
 #[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
-#[non_exhaustive]
 #[schema(as = database::Overwritten)]
 pub struct Overwritten {
     /// The node that has saved them.
@@ -44,7 +43,6 @@ pub struct Overwritten {
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema,
 )]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[schema(as = database::Loss)]
 pub enum Loss {
     /// Another node updated the same column or deleted the row at the same time.

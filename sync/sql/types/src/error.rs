@@ -25,7 +25,6 @@ pub struct Error {
 /// The kinds of [`Error`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[schema(as = database::Code)]
 pub enum Code {
     /// The database cannot be reached.
@@ -177,7 +176,6 @@ impl Error {
     }
 
     /// Names the table, unless the error already names one.
-    #[doc(hidden)]
     pub fn table(mut self, table: &str) -> Self {
         if self.table.is_none() {
             self.message = format!("table {table}: {}", self.message);

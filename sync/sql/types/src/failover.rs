@@ -10,7 +10,6 @@ use crate::error::{Code, Error};
 /// The writer record as one node knows it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 #[schema(as = database::Failover)]
 pub struct Failover {
     /// Whether the writer is chosen by majority and fenced. Otherwise the other fields are empty.

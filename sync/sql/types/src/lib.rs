@@ -11,7 +11,6 @@ mod url;
 
 pub use error::{Code, Error};
 pub use failover::Failover;
-#[doc(hidden)]
 pub use omission::{Omission, OmissionKind};
 pub use report::{Clash, NodeReport, Report, State, Topology};
 pub use url::{DatabaseUrl, Endpoint, Scheme};

@@ -5,7 +5,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// One thing that a backup lacks.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Omission {
     pub kind: OmissionKind,
@@ -15,7 +14,6 @@ pub struct Omission {
 }
 
 /// Why a backup lacks something.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OmissionKind {

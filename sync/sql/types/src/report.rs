@@ -49,7 +49,6 @@ pub struct NodeReport {
 /// What the agent does with the application's database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[schema(as = database::Topology)]
 pub enum Topology {
     /// Nothing.
@@ -66,7 +65,6 @@ pub enum Topology {
 /// The state of one node's database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 #[schema(as = database::State)]
 pub enum State {
     /// The agent is connecting.
@@ -94,7 +92,6 @@ pub enum State {
 /// One obstacle to restoring a withheld row. A violated `CHECK` constraint has none.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(default)]
-#[non_exhaustive]
 #[schema(as = database::Clash)]
 pub struct Clash {
     /// The columns of the unique key or the foreign key.
@@ -111,7 +108,6 @@ pub struct Clash {
 
 impl Clash {
     /// Another row has the same unique key.
-    #[doc(hidden)]
     pub fn with_row(columns: Vec<String>, row: Option<serde_json::Value>, withheld: bool) -> Self {
         Self {
             columns,
@@ -122,7 +118,6 @@ impl Clash {
     }
 
     /// A foreign key refers to a row that the table `parent` lacks.
-    #[doc(hidden)]
     pub fn without_parent(columns: Vec<String>, parent: String) -> Self {
         Self {
             columns,

@@ -11,29 +11,20 @@ use crate::error::{Code, Error, Result};
 /// The address and credentials of a database. Formatting never shows the password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DatabaseUrl {
-    #[doc(hidden)]
     pub scheme: Scheme,
-    #[doc(hidden)]
     pub user: String,
-    #[doc(hidden)]
     pub password: Option<String>,
     password_file: Option<PathBuf>,
     /// A host name, or an absolute path for a Unix socket.
-    #[doc(hidden)]
     pub host: String,
-    #[doc(hidden)]
     pub port: u16,
     /// The database's name, or SQLite's file.
-    #[doc(hidden)]
     pub name: String,
-    #[doc(hidden)]
     pub tls: bool,
-    #[doc(hidden)]
     pub ca_file: Option<PathBuf>,
 }
 
 /// The engine that a URL names.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
     Mysql,
@@ -53,7 +44,6 @@ impl Scheme {
 
 /// The parts of a server's URL.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Endpoint<'a> {
     /// PostgreSQL, rather than MySQL or MariaDB.
     pub is_postgres: bool,

@@ -30,7 +30,6 @@ const PENDING_MAX: usize = 1024;
 
 /// Corruption that reads have found in this node's store, and that is not repaired yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Corruption {
     /// Documents that wait for a peer's copy, counted up to 1,024.
     pub documents: usize,

@@ -27,7 +27,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The API's rules for the accounts of this host.
-#[doc(hidden)]
 pub struct LocalAccess {
     pub(super) accounts: Accounts,
     loaded: Arc<Loaded>,

@@ -75,7 +75,6 @@ impl Apps {
     }
 
     /// Runs for as long as the agent does.
-    #[doc(hidden)]
     pub async fn finish_restarts(self: Arc<Self>, records: Records) {
         let records = self.records.get_or_init(|| records);
         let mut changes = records.changes(TABLE);

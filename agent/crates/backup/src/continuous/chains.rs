@@ -53,7 +53,6 @@ impl Storage {
     }
 
     /// Like [`Self::restorable`], with only the times that the log of every further database has too.
-    #[doc(hidden)]
     pub async fn restorable_together(&self) -> Result<Vec<RestorableSpan>> {
         let mut spans = self.claimed_spans().await?;
         for name in self.further_databases().await? {

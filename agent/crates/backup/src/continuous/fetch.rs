@@ -21,7 +21,6 @@ const CHUNKS_IN_FLIGHT: usize = 32;
 
 /// A continuous backup up to one moment. Its files have no names, so they vanish with the process.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Fetched<W = File> {
     /// The download has all that was acknowledged before this moment, and nothing from after the one asked for.
     pub moment: Timestamp,

@@ -10,7 +10,6 @@ use super::{Continuous, FAILURE_DELAY, other};
 use crate::storage::Result;
 
 /// Why the backup is completed.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Occasion {
     /// The writer still accepts writes, and its successor continues the backup.

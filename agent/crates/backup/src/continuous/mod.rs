@@ -62,7 +62,6 @@ pub(crate) use chains::Newest;
 pub(crate) use claims::Claims;
 pub use fetch::Fetched;
 pub(crate) use fetch::Run;
-#[doc(hidden)]
 pub use flush::Occasion;
 pub(crate) use follow::Position;
 use pieces::Span;

@@ -34,7 +34,6 @@ use crate::continuous::Claims;
 use crate::schedule::Backups;
 pub use plan::{Outcome, Plan, PlannedDatabase};
 use schedule::{Nodes, Record};
-#[doc(hidden)]
 pub use worker::work;
 
 /// By node.
@@ -67,7 +66,6 @@ struct Own {
 
 /// Why no drill was run. One that has failed is a result.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum DrillError {
     /// No node can run one.
     #[error(

@@ -14,7 +14,6 @@ use crate::continuous::Location;
 
 /// What to restore, and where. It may hold a password.
 #[derive(Clone, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Plan {
     /// An empty directory.
     pub scratch: PathBuf,
@@ -54,7 +53,6 @@ pub(super) struct FurtherDatabase {
 
 /// The result of a drill's process.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Outcome {
     /// What it has checked, in words.
     pub checked: Vec<String>,
@@ -64,7 +62,6 @@ pub struct Outcome {
     pub error: Option<String>,
     /// It has read the continuous backup, and cannot restore it.
     #[serde(default)]
-    #[doc(hidden)]
     pub failed_log: bool,
     /// The further database whose continuous backup it has read, and cannot restore.
     #[serde(default)]

@@ -86,7 +86,6 @@ pub enum ArchiveError {
 
 impl ArchiveError {
     /// The exit code: 2 if different arguments would fix the error, otherwise 1.
-    #[doc(hidden)]
     pub fn code(&self) -> u8 {
         match self {
             Self::Unsound { fault, .. } => match fault {

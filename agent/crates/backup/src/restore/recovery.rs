@@ -249,7 +249,6 @@ impl Recovery {
     }
 
     /// Where the server's code and settings are. `None` if the cluster had no mirror.
-    #[doc(hidden)]
     pub fn mirror(&self) -> Result<Option<crate::mirror::Archive<'_>>, Error> {
         // Versions from before the mirror was turned off are outdated.
         if parse(&self.choices)?

@@ -74,7 +74,6 @@ impl SafetyMonitor {
     }
 
     /// Like [`SafetyMonitor::new`], and also reports on `drills`.
-    #[doc(hidden)]
     pub fn with_drills(
         cluster: Cluster,
         records: Records,

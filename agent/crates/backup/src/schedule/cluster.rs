@@ -26,7 +26,6 @@ impl ClusterBackups {
     }
 
     /// Like [`Self::new`], for backups whose settings may change.
-    #[doc(hidden)]
     pub fn following(own: CurrentBackups, rpc: Rpc) -> Self {
         rpc.handle(METHOD, move |()| {
             ready(Ok(own.get().as_deref().map(Backups::report)))

@@ -26,7 +26,6 @@ pub(crate) const REDIS: &str = "the data in Redis";
 pub(super) type Snapshot = Option<Result<File, basic_sql::Error>>;
 
 /// The dump of each further database, or why there is none.
-#[doc(hidden)]
 #[derive(Default)]
 pub struct FurtherDumps(Vec<(String, Result<basic_sql::Backup, basic_sql::Error>)>);
 
@@ -107,7 +106,6 @@ impl Contents {
     }
 
     /// Names the app's state that no setting covers among the omissions.
-    #[doc(hidden)]
     pub fn name_unreplicated(&mut self, records: &Records) {
         let omissions = crate::unreplicated::omissions(records);
         self.needs_notes |= !omissions.is_empty();
@@ -125,7 +123,6 @@ impl Contents {
     }
 
     /// Adds the dumps of the further databases, or names the omissions.
-    #[doc(hidden)]
     pub fn with_databases(mut self, dumps: FurtherDumps) -> Self {
         for (name, dump) in dumps.0 {
             self.needs_notes = true;

@@ -33,7 +33,6 @@ use tracing::{debug, error, warn};
 
 pub use cluster::ClusterBackups;
 pub use contents::Contents;
-#[doc(hidden)]
 pub use contents::FurtherDumps;
 pub(crate) use contents::REDIS;
 use contents::Snapshot;

@@ -18,7 +18,6 @@ const CLOCK_OFFSET_MAX: SignedDuration = SignedDuration::from_secs(5);
 
 /// Where the backups are.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Location {
     /// A bucket and a prefix, as in `[backup] url`.
     Bucket(StorageUrl),

@@ -40,7 +40,6 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Why the storage cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// A setting is missing.
     #[error("[backup] {0} is not set")]

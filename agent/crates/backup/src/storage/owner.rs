@@ -83,7 +83,6 @@ impl Storage {
     ///
     /// # Errors
     /// If the storage fails, or the key is wrong.
-    #[doc(hidden)]
     pub async fn release(&self) -> Result<bool> {
         let is_owned = match self.owner().await {
             Err(Error::Corrupt(_)) => true,

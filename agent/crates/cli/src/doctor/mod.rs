@@ -222,7 +222,6 @@ pub(crate) fn listener_at(address: SocketAddr) -> Option<u32> {
 }
 
 /// The process that listens at a TCP address, with the name of its program, if it is visible from here.
-#[doc(hidden)]
 pub fn port_holder(address: SocketAddr) -> Option<basic_agent_https::PortHolder> {
     let holder = holder::Holder::of_port(address, holder::Half::Tcp)?;
     Some(basic_agent_https::PortHolder {

@@ -25,13 +25,11 @@ impl Sources {
     }
 
     /// Reads only `[node] data_dir`.
-    #[doc(hidden)]
     pub fn data_dir(&self) -> PathBuf {
         Reader::new(self.read()).required(&crate::schema::node::DATA_DIR)
     }
 
     /// Reads only `[backup] dir`.
-    #[doc(hidden)]
     pub fn backup_dir(&self) -> Option<PathBuf> {
         Reader::new(self.read()).optional(&keys::DIR)
     }

@@ -27,13 +27,11 @@ const KEYS: [&str; 7] = [
 
 impl Loaded {
     /// The path of the file with the settings of `backup setup`.
-    #[doc(hidden)]
     pub fn backup_setup_file(&self) -> PathBuf {
         self.config.node.data_dir.join(FILE_NAME)
     }
 
     /// The text with which that file must begin. Blocks.
-    #[doc(hidden)]
     pub fn backup_setup_header(&self) -> String {
         self.origins.sources.read_file().header()
     }

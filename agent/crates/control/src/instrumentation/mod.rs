@@ -20,7 +20,6 @@ pub trait Monitored: fmt::Debug + Send + Sync {
     }
 
     /// The findings with their kinds.
-    #[doc(hidden)]
     fn exact_findings(&self) -> Vec<exact::Finding> {
         self.findings().into_iter().map(Into::into).collect()
     }

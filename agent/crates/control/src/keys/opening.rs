@@ -25,7 +25,6 @@ pub struct OpenedKeys {
     /// The keys for session affinity cookies.
     pub affinity: AffinityKeys,
     /// The generation to which `credentials` are confined.
-    #[doc(hidden)]
     pub generation: Generation,
     cluster_name: String,
     ring: KeyRing,

@@ -13,7 +13,6 @@ pub fn any(port: u16) -> SocketAddr {
 }
 
 /// Like [`any`], unless the port is one of `ipv4_only`.
-#[doc(hidden)]
 pub fn public(port: u16, ipv4_only: &[u16]) -> SocketAddr {
     if ipv4_only.contains(&port) {
         (Ipv4Addr::UNSPECIFIED, port).into()
@@ -23,7 +22,6 @@ pub fn public(port: u16, ipv4_only: &[u16]) -> SocketAddr {
 }
 
 /// The address from which this host would send to `destination`.
-#[doc(hidden)]
 pub fn source_for(destination: IpAddr) -> std::io::Result<IpAddr> {
     let unspecified: IpAddr = if destination.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()

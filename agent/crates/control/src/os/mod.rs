@@ -6,9 +6,7 @@
 //! - [`resources`]: disk space, the limit of open files, and this process's CPU time and memory.
 //! - [`subprocess`]: runs a configured command with a time limit.
 
-#[doc(hidden)]
 pub mod addresses;
-#[doc(hidden)]
 pub mod app_account;
 pub mod dns;
 pub mod resources;

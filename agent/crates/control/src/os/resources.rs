@@ -144,7 +144,6 @@ impl OpenFiles {
     }
 
     /// How many descriptors the proxy may use under the current limit.
-    #[doc(hidden)]
     pub fn proxy_budget() -> usize {
         let soft = rustix::process::getrlimit(Resource::Nofile).current;
         let budget = soft.and_then(|soft| usize::try_from(Self::share_of_proxy(soft)).ok());

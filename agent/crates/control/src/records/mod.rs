@@ -332,7 +332,6 @@ impl Records {
     ///
     /// # Errors
     /// [`RecordError`].
-    #[doc(hidden)]
     pub async fn put_with_copies<T: Serialize>(
         &self,
         table: Table,

@@ -14,7 +14,6 @@ const PROPERTIES: &str = "User,Group,SupplementaryGroups,WorkingDirectory,LogsDi
 const SCRATCH: &str = "basic-agent-caddy-check";
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum CheckError {
     #[error("cannot read the unit of Caddy: {0}")]
     Unit(Failure),

@@ -194,7 +194,6 @@ impl WebServer {
 
     /// Like [`Self::check_command`], but Caddy also loads the files that its settings name. It then creates its logs,
     /// so it must run as [its unit's account](super::caddy_check).
-    #[doc(hidden)]
     pub fn validate_command(&self) -> Vec<String> {
         let mut words = self.check_command();
         if self.kind == WebServerKind::Caddy {

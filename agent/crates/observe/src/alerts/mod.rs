@@ -101,7 +101,6 @@ impl Alerts {
     }
 
     /// Like [`Alerts::new`]. With `loaded`, it notifies the receivers of all formats.
-    #[doc(hidden)]
     pub fn with_receivers(
         settings: watch::Receiver<Arc<Config>>,
         loaded: Option<watch::Receiver<Loaded>>,
@@ -139,7 +138,6 @@ impl Alerts {
     }
 
     /// Like [`Alerts::run`]. `notices` returns what people should hear of although nothing is wrong with the cluster now.
-    #[doc(hidden)]
     pub async fn run_with(self, notices: impl Fn() -> Vec<Finding>) {
         let evaluating = async {
             let (mut evaluator, mut rates) =
@@ -183,7 +181,6 @@ impl Alerts {
     }
 
     /// [`Alerts::list`] with kinds.
-    #[doc(hidden)]
     pub async fn exact_list(&self) -> AlertList {
         let (reports, unreachable) =
             fan_out::split::<Report>(self.rpc.call_all(REPORT, &(), fan_out::TIMEOUT).await);
@@ -212,7 +209,6 @@ impl Alerts {
     }
 
     /// [`Alerts::cluster_findings`] with kinds.
-    #[doc(hidden)]
     pub async fn exact_cluster_findings(&self) -> ClusterFindings {
         let (nodes, unreachable) = fan_out::split::<Vec<Finding>>(
             self.rpc.call_all(FINDINGS, &(), fan_out::TIMEOUT).await,

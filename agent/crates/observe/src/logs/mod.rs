@@ -35,7 +35,6 @@ pub use clean::redact;
 pub(crate) use intake::OwnLines;
 pub use intake::append;
 pub use merge::parse_cursor;
-#[doc(hidden)]
 pub use probes::omit_checks;
 pub use search::Search;
 

@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 static PATHS: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
 
 /// Keeps the successful requests for `path`, the health check of `source`, out of the store.
-#[doc(hidden)]
 pub fn omit_checks(source: String, path: &str) {
     PATHS.lock().insert(source, path.to_owned());
 }

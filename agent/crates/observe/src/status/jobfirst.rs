@@ -22,7 +22,6 @@ use crate::monitor::{Monitor, Sources};
 
 impl Monitor {
     /// The JSON with which the proxy responds to a route.
-    #[doc(hidden)]
     pub fn jobfirst_document(&self, response: RouteResponse) -> String {
         let enabled = true;
         let status = self.jobfirst();

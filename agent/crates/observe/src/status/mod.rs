@@ -93,7 +93,6 @@ impl Monitor {
     }
 
     /// The status without its findings, and those with their kinds.
-    #[doc(hidden)]
     pub fn exact_status(&self) -> (Status, Vec<Finding>) {
         let sources = self.sources();
         let members: Vec<Member> = sources.cluster.members().iter().cloned().collect();

@@ -54,7 +54,6 @@ pub struct Delivery {
 }
 
 /// Restarts the app and its services, for a file with `restart = true`.
-#[doc(hidden)]
 pub struct Restart {
     /// Waits until no deployment runs. A later one waits in turn, until the result is dropped.
     pub enter: Box<dyn Fn() -> BoxFuture<'static, Box<dyn Send>> + Send + Sync>,
@@ -70,7 +69,6 @@ type Restarting = BoxFuture<'static, Result<(), RestartFailure>>;
 
 /// Why the app is unfit after a restart.
 #[derive(Debug, thiserror::Error)]
-#[doc(hidden)]
 pub enum RestartFailure {
     /// It has not started, or has exited.
     #[error("{0}")]
@@ -120,7 +118,6 @@ impl Delivery {
     }
 
     /// Like [`Delivery::start`], with a restart as part of the reload.
-    #[doc(hidden)]
     pub fn start_with(self, restart: Option<Restart>) -> impl Future<Output = ()> {
         Courier {
             delivery: self,

@@ -14,7 +14,6 @@ use super::{Draft, FileError, FileId, Files, Precondition};
 
 /// A delivered file whose edit could not become a version.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum EditError {
     /// The file is missing, or cannot be read.
     #[error("cannot read {path}: {1}", path = .0.display())]
@@ -26,20 +25,17 @@ pub enum EditError {
 
 impl Files {
     /// Whether a delivered file differed from its version when it was last compared.
-    #[doc(hidden)]
     pub fn has_edits(&self) -> bool {
         !self.0.edited.is_empty()
     }
 
     /// Returns when a comparison has found a new edit.
-    #[doc(hidden)]
     pub async fn edit_found(&self) {
         self.0.edit_found.notified().await;
     }
 
     /// Publishes each delivered file that differs from its version. It leaves a file alone during a gray release, and
     /// while this node has yet to get the current version.
-    #[doc(hidden)]
     pub async fn publish_edits(&self) -> Result<(), EditError> {
         let delivered = self.0.delivered.iter();
         let delivered =

@@ -93,7 +93,6 @@ impl Follower {
     }
 
     /// Says why a part of the file is not in force here. That is no failure, so it aborts nothing.
-    #[doc(hidden)]
     pub fn set_exception(&self, exception: Option<String>) {
         if let Some(mut topic) = self.files.0.topics.get_mut(&self.id) {
             topic.listeners[self.slot].exception = exception;

@@ -10,7 +10,6 @@ mod error;
 mod follow;
 mod history;
 mod monitor;
-#[doc(hidden)]
 pub mod order;
 mod pid_file;
 mod publish;
@@ -38,13 +37,10 @@ use tokio::sync::{Mutex, watch};
 
 pub use basic_agent_api_types::files::FileId;
 pub use delivery::Delivery;
-#[doc(hidden)]
 pub use delivery::{Restart, RestartFailure};
-#[doc(hidden)]
 pub use edits::EditError;
 pub use error::FileError;
 pub use follow::Follower;
-#[doc(hidden)]
 pub use order::Turn;
 pub use publish::{Draft, Precondition};
 pub use read::Released;
@@ -121,7 +117,6 @@ impl Files {
     }
 
     /// Like [`Files::new`]. `signal_app` signals an app that has no pid file.
-    #[doc(hidden)]
     pub fn with_app(
         cluster: Cluster,
         replica: Handle,
@@ -175,13 +170,11 @@ impl Files {
     }
 
     /// Lets deliveries keep a local edit that they overwrite. They note in the data directory which files are theirs.
-    #[doc(hidden)]
     pub fn keep_local_edits(&self, data_dir: &Path) {
         self.0.markers.get_or_init(|| data_dir.join("delivered"));
     }
 
     /// The paths to which this node delivers a file that has a released or a gray version.
-    #[doc(hidden)]
     pub fn managed_paths(&self) -> Vec<PathBuf> {
         // A history that cannot be read excuses no difference between the hosts.
         let has_version = |id: &FileId| {

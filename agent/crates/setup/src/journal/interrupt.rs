@@ -47,7 +47,6 @@ fn listen() {
 }
 
 /// `await-undo`: waits for the guardian, which is a child of this process unless it has ended already.
-#[doc(hidden)]
 pub fn await_undo(guardian: i32) -> ! {
     if let Some(guardian) = Pid::from_raw(guardian.max(0)) {
         let _ = retry_on_intr(|| waitpid(Some(guardian), WaitOptions::empty()));

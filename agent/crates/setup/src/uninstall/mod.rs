@@ -38,7 +38,6 @@ pub use kept::Kept;
 pub(crate) const KEPT_SETTINGS: &str = "/etc/basic-agent/uninstalled.toml";
 
 /// Whether `uninstall` has run on this host, and no set-up since.
-#[doc(hidden)]
 pub fn has_left_settings() -> bool {
     let exists = |path: &str| std::path::Path::new(path).exists();
     !exists(CONFIG) && (exists(KEPT_SETTINGS) || exists(installed::STANDBY_SETTINGS))

@@ -13,7 +13,6 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 /// The file in a further server's state directory that has the source's id, until this node has a copy.
-#[doc(hidden)]
 pub const AWAITED_SOURCE_FILE: &str = "awaited-source";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A source that has restarted in the course of the change gets this long to run the server.

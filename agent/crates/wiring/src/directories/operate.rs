@@ -24,7 +24,6 @@ const SLOW_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 /// What every node is asked to do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Command {
     /// Report its state.
     Status,

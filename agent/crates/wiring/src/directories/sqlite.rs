@@ -21,7 +21,6 @@ pub fn connect(config: &Config, directories: &Directories, pages: Option<Primary
 }
 
 /// What [`connect`] installs.
-#[doc(hidden)]
 pub fn access(config: &Config, pages: Option<Primary>) -> Box<dyn SqliteAccess> {
     let directory = config.node.data_dir.join("database");
     Box::new(SqliteFiles { directory, pages })

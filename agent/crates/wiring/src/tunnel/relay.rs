@@ -39,11 +39,9 @@ use super::stream::Tunnel;
 use crate::hold::Holds;
 use basic_agent_peer::Incoming;
 
-#[doc(hidden)]
 pub use super::stream::read_chunk;
 
 /// Maximum concurrent connections to forwarded ports. It is the proxy's limit on its clients.
-#[doc(hidden)]
 pub const PORT_CONNECTIONS_MAX: u16 = 16_384;
 /// The maximum length of the [`REASON`] header's value.
 const REASON_BYTES_MAX: usize = 255;
@@ -61,7 +59,6 @@ const IDLE_TIMEOUT_RETIRING: Duration = Duration::from_millis(5500);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connects to the service of this node that has a forwarded port, for a client at that address.
-#[doc(hidden)]
 pub type LocalPorts = Arc<dyn Fn(u16, Option<IpAddr>) -> Connecting<'static> + Send + Sync>;
 
 /// Gives other nodes' proxies access to the local app.
@@ -104,7 +101,6 @@ impl Relay {
     }
 
     /// Claims a descriptor of `resources` for each connection to the app. The requesting proxy accounts for memory.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_resources(mut self, resources: Arc<ResourceBudget>) -> Self {
         self.resources = resources;
@@ -112,7 +108,6 @@ impl Relay {
     }
 
     /// With `holds`, streams tell the proxies which responses they may release.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_holds(mut self, holds: Option<Arc<Holds>>) -> Self {
         self.holds = Arc::new(holds.map(OnceLock::from).unwrap_or_default());
@@ -120,7 +115,6 @@ impl Relay {
     }
 
     /// Lets the peers reach this node's forwarded ports too.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_ports(mut self, ports: LocalPorts) -> Self {
         self.ports = Some(ports);
@@ -129,7 +123,6 @@ impl Relay {
 
     /// With passthrough, the web server would take the visitors of a peer's proxy for local clients. So they are refused,
     /// while `configure` changes the mode.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_passthrough(mut self, is_passthrough: bool) -> Self {
         self.is_passthrough = is_passthrough;

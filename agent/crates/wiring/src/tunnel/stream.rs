@@ -187,7 +187,6 @@ fn io_error(error: h2::Error) -> io::Error {
 
 /// Reads what has arrived, up to `N` bytes. The result is empty at the end. An idle connection that waits in this holds
 /// no buffer.
-#[doc(hidden)]
 pub async fn read_chunk<const N: usize>(
     reader: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<Vec<u8>> {

@@ -186,7 +186,6 @@ pub fn tls_trusting(file: &Path) -> Result<ClientConfig, EncryptedAppError> {
 }
 
 /// Begins TLS with a server of this host, whatever certificate that presents, and returns the certificate too.
-#[doc(hidden)]
 pub async fn observe_tls(stream: TcpStream, name: &str) -> io::Result<(Box<dyn Stream>, Vec<u8>)> {
     let mut config = basic_agent_http::tls(RootCertStore::empty());
     let provider = Arc::clone(config.crypto_provider());

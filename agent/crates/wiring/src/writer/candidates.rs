@@ -20,7 +20,6 @@ pub(crate) fn duty(settings: &Settings) -> Duty {
 
 impl Writer {
     /// The conditions of each node that has data, with those of its store in `status`, and its rank as the writer.
-    #[doc(hidden)]
     pub fn candidates(&self, status: &DatabaseStatus) -> Vec<NodeCandidacy> {
         let Some(conditions) = &self.conditions else {
             let nodes = status.report.nodes.iter();
@@ -49,7 +48,6 @@ impl Writer {
     }
 
     /// What this cluster's writer does.
-    #[doc(hidden)]
     pub fn duty(&self) -> Duty {
         self.duty
     }

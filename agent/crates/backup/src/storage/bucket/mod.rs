@@ -102,7 +102,6 @@ impl Summary {
 
 /// The contents of `backups/`.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Catalog {
     /// The backups with their names, newest first.
     pub(crate) backups: Vec<(String, Summary)>,

@@ -40,7 +40,6 @@ impl Totals {
 }
 
 /// The totals by thread name. A thread that has ended counts as of the last call that saw it.
-#[doc(hidden)]
 pub fn thread_readings() -> io::Result<BTreeMap<String, Reading>> {
     let mut totals = TOTALS.lock();
     let mut threads = Vec::new();
