@@ -32,6 +32,8 @@ use crate::{Error, Operator, preflight};
 const FILE_NAME: &str = "takeover.json";
 const SQLITE_SUFFIXES: [&str; 4] = ["-journal", "-wal", "-shm", ""];
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a cron job that began before the set-up may keep the app's files open.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The work for the first start.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -207,7 +209,7 @@ fn set_aside(settings: &Settings) -> io::Result<()> {
     if let Some(unit) = &settings.process.unit {
         service::run(&["systemctl", "stop", "--", unit]).map_err(io::Error::other)?;
     }
-    refuse_open_files(settings)?;
+    wait_until_closed(&files_to_move(settings), CLOSE_TIMEOUT)?;
     for (name, directory) in settings
         .directories
         .paths
@@ -231,8 +233,7 @@ fn set_aside(settings: &Settings) -> io::Result<()> {
     Ok(())
 }
 
-/// A process would go on writing to a file that has been moved. A container has it open under another path.
-fn refuse_open_files(settings: &Settings) -> io::Result<()> {
+fn files_to_move(settings: &Settings) -> Vec<PathBuf> {
     let directories = settings
         .directories
         .paths
@@ -244,19 +245,36 @@ fn refuse_open_files(settings: &Settings) -> io::Result<()> {
             is_ignored(settings, path)
         }));
     }
-    let identity = |path: &PathBuf| path.symlink_metadata().ok().map(|it| (it.dev(), it.ino()));
-    let files = HashMap::<_, _>::from_iter(
-        files
-            .iter()
-            .filter_map(|path| Some((identity(path)?, path))),
-    );
-    for process in Process::all() {
-        if let Some(path) = process.written_files().iter().find_map(|it| files.get(it)) {
+    files
+}
+
+/// Waits until no process writes to any of `files`, because it would go on writing to a file that has been moved.
+///
+/// Files are compared by inode, since a container has them open under other paths.
+fn wait_until_closed(files: &[PathBuf], timeout: Duration) -> io::Result<()> {
+    let by_inode: HashMap<_, _> = files
+        .iter()
+        .filter_map(|path| {
+            let metadata = path.symlink_metadata().ok()?;
+            Some(((metadata.dev(), metadata.ino()), path))
+        })
+        .collect();
+    let find_writer = || {
+        Process::all().into_iter().find_map(|process| {
+            let written = process.written_files();
+            let path = written.iter().find_map(|inode| by_inode.get(inode))?;
+            Some((process, path))
+        })
+    };
+    let began = Instant::now();
+    while let Some((process, path)) = find_writer() {
+        if began.elapsed() >= timeout {
             let path = path.display();
             return Err(io::Error::other(format!(
                 "{process} has {path} open; stop it, and start the agent again"
             )));
         }
+        sleep(Duration::from_millis(100));
     }
     Ok(())
 }
@@ -304,4 +322,30 @@ fn move_into(from: &Directory, name: &OsStr, directory: &Path) -> io::Result<()>
     // In a recovery, nothing is undone while a process has this input open.
     mv.run_with(Stdio::inherit(), Stdio::null())?;
     Ok(())
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_job_that_ends_in_time_does_not_fail_the_join() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = [directory.path().join("shop.db")];
+        let mut job = Command::new("sh")
+            .args(["-c", "read line; sleep 0.3"])
+            .stdin(Stdio::piped())
+            .stdout(fs::File::create(&files[0]).unwrap())
+            .spawn()
+            .unwrap();
+
+        let refusal = wait_until_closed(&files, Duration::ZERO).unwrap_err();
+        assert!(refusal.to_string().contains("shop.db open"), "{refusal}");
+
+        drop(job.stdin.take());
+        wait_until_closed(&files, STOP_TIMEOUT).unwrap();
+        job.wait().unwrap();
+    }
 }
