@@ -94,7 +94,6 @@ pub(super) fn is_relayed(settings: &Settings, connection: &Connection) -> bool {
     (settings.redis.iter()).any(|redis| match &connection.address {
         Address::Ip(address) => address.port() == redis.url.port,
         Address::Unix(path) => redis.socket.as_ref() == Some(path),
-        _ => false,
     })
 }
 

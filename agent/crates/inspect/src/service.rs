@@ -83,7 +83,6 @@ impl Service {
             Address::Unix(path) => {
                 (path.file_name()).is_some_and(|file| file.to_string_lossy().contains(name))
             }
-            _ => false,
         });
         known.map(|(service, ..)| *service)
     }

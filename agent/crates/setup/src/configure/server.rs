@@ -351,7 +351,6 @@ fn has_relay_at(own: &Settings, address: &Address) -> bool {
         Address::Unix(path) => {
             (own.database.server()).is_some_and(|server| server.socket.as_ref() == Some(path))
         }
-        _ => false,
     }
 }
 

@@ -152,7 +152,6 @@ impl LocalServer {
         let port = |address: &Address| match address {
             Address::Ip(address) => Some(address.port()),
             Address::Unix(path) => file_name(path).strip_prefix(".s.PGSQL.")?.parse().ok(),
-            _ => None,
         };
         port(&self.used).or_else(|| self.server.addresses.iter().filter_map(port).min())
     }

@@ -445,7 +445,6 @@ fn is_named(plan: &Plan, request: &Request, address: &Address) -> bool {
                 || redis.any(|named| matches!(named, Address::Ip(it) if it.port() == own.port()))
         }
         Address::Unix(path) => first.any(|url| path.starts_with(url.host)),
-        _ => false,
     }
 }
 
