@@ -65,11 +65,6 @@ pub trait WriteGate: Debug + Send + Sync {
         None
     }
 
-    /// The web server that is asked for a static file if no app may serve a read.
-    fn file_server(&self) -> Option<&EndpointId> {
-        None
-    }
-
     /// How long a request that was not sent waits for a reachable writer.
     fn failover_timeout(&self) -> std::time::Duration {
         std::time::Duration::from_secs(10)

@@ -78,6 +78,5 @@ pub use snapshot::EndpointSnapshot;
 pub use spans::{RequestSpan, RequestTracer, TraceContext};
 pub use split::Split;
 pub use strategy::{Spread, Strategy, UnknownStrategy};
-pub use target::Entrance;
 pub use target::{Connect, Connecting, ConnectingFlagged, HttpVersion, Stream, Target, Way};
 pub use tls::ServerTls;

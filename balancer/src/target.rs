@@ -61,12 +61,14 @@ impl Target {
         }
     }
 
-    /// The target for requests of this entrance, if that is another one.
-    pub fn at(&self, entrance: &Entrance) -> Option<Target> {
-        match self {
-            Target::Via(way) => Arc::clone(&way.connect).at(entrance),
+    /// The same target, asking for the site `name` in its TLS handshakes if it can. See [`Connect::with_server_name`].
+    #[must_use]
+    pub fn with_server_name(&self, name: &str) -> Target {
+        let named = match self {
+            Target::Via(way) => way.connect.with_server_name(name),
             Target::Tcp(_) | Target::Unix(_) => None,
-        }
+        };
+        named.unwrap_or_else(|| self.clone())
     }
 
     /// The `:scheme` of HTTP/2 requests to it.
@@ -177,9 +179,11 @@ pub trait Connect: Send + Sync + 'static {
         None
     }
 
-    /// The server's listener for this entrance. `None` if it has only one.
-    fn at(self: Arc<Self>, entrance: &Entrance) -> Option<Target> {
-        let _ = entrance;
+    /// A target that asks for the site `name` in its TLS handshakes. `None` without TLS, or if the name is fixed.
+    ///
+    /// Apache rejects a request whose `Host` is of another site than the handshake's name.
+    fn with_server_name(&self, name: &str) -> Option<Target> {
+        let _ = name;
         None
     }
 
@@ -187,17 +191,6 @@ pub trait Connect: Send + Sync + 'static {
     fn scheme(&self) -> Scheme {
         Scheme::HTTP
     }
-}
-
-/// How a client has reached the site.
-///
-/// A web server has separate rules for HTTP and for HTTPS, so a request must reach it as it has reached the proxy.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Entrance {
-    /// Without TLS.
-    Plain,
-    /// With TLS, for this host. Apache rejects a request whose `Host` is of another site than the handshake's name.
-    Tls(Arc<str>),
 }
 
 /// An HTTP version used with endpoints.

@@ -89,7 +89,7 @@ impl Opened {
         let site = OpenedSite::open(settings, own, api_listeners.tls(), &proxy)?;
         let (udp, peers) = PeerPort::bind(config.peer.listen)?.into_parts();
 
-        let app = settings::site(settings).await?;
+        let app = settings::app(settings).await?;
         let own = generations::Own {
             generation: keys.generation,
             is_new,

@@ -8,8 +8,7 @@ use basic_agent_config::{HttpsConfig, Settings};
 use basic_agent_https::{Acme, Authority, Certificates, MaintenanceMode, PublicPorts, Resolver};
 use basic_agent_wiring::maintenance_page::MaintenancePage;
 use basic_agent_wiring::readiness;
-use basic_agent_wiring::writer::Writer;
-use basic_balancer::{EndpointId, ErrorPage, OwnResponses, Proxy, ServerTls};
+use basic_balancer::{ErrorPage, OwnResponses, Proxy, ServerTls};
 
 use super::core::Core;
 use crate::error::RunError;
@@ -69,7 +68,7 @@ impl OpenedSite {
     pub(super) fn start(
         self,
         settings: &Settings,
-        (core, writer): (&Core, &Writer),
+        core: &Core,
         keys: &Keys,
         proxy: &Proxy,
         tasks: &mut Tasks,
@@ -111,9 +110,7 @@ impl OpenedSite {
             }),
         };
         let web_server = ServerWatch::open(settings, presenter);
-        let writer = writer.clone();
-        let challenged = move || writer.status().status.report.writer.map(EndpointId::new);
-        acme.serve_on(self.ports.with_site(&settings.public, Arc::new(challenged)));
+        acme.serve_on(self.ports.with_site(&settings.public));
         tasks.spawn("certificates", acme.clone().follow());
         let ordering = acme.clone().run();
         tasks.spawn("certificate orders", async move {

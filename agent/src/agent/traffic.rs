@@ -222,7 +222,7 @@ impl Traffic {
         });
         let keys = keys.run(cluster.clone(), records.clone(), audit.clone());
         tasks.spawn("keys", keys.clone().follow());
-        let site = site.start(settings, (&core, &roles.writer), &keys, &proxy, tasks);
+        let site = site.start(settings, &core, &keys, &proxy, tasks);
         forwarder.set_maintenance_page(site.maintenance_page());
         let links = start_links(settings, &core, &keys, audit, &database, link_port, tasks)?;
         if let Some(opened) = opened_primary {
@@ -270,9 +270,6 @@ impl Traffic {
             .gate(database.as_ref(), settings, &core.conditions)
             .await
         {
-            Some(gate) if settings.public.server.is_some() => proxy.with_write_gate(
-                basic_agent_wiring::static_files::gate(gate, cluster.identity().id.as_str()),
-            ),
             Some(gate) => proxy.with_write_gate(gate),
             None => proxy,
         };

@@ -13,7 +13,7 @@ use super::Context;
 use crate::api::Features;
 use crate::tasks::Tasks;
 
-/// The web server's certificates are served when this returns.
+/// The web server's files have been read when this returns.
 pub(super) async fn start(
     context: &Context<'_>,
     (inspections, backups): (&Inspections, &CurrentBackups),
@@ -73,7 +73,7 @@ pub(super) async fn start(
     (site, proofs)
 }
 
-/// Prepares one of the web server's certificates for the proxy.
+/// Prepares one of the web server's certificates for the maintenance page and the reports.
 pub(crate) fn adopt(certificate: &SiteCertificate) -> Result<Adopted, String> {
     let SiteCertificate {
         file,

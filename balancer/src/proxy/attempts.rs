@@ -46,8 +46,6 @@ pub(super) struct Attempt<'a> {
     pub(super) time_left: Option<Duration>,
     /// Set if the response must be held until it is replicated.
     pub(super) write: Option<&'a Write<'a>>,
-    /// No app may serve the request, so any response other than a static file is discarded.
-    pub(super) wants_file: bool,
 }
 
 /// Why an attempt got no response.
@@ -324,7 +322,6 @@ pub(super) async fn send_with_retries<A: Requester>(
             limit,
             time_left: left,
             write,
-            wants_file: false,
         };
         let (failed, error) = match requester.attempt(this).await {
             Ok(brought) => return Ok((brought, picked)),

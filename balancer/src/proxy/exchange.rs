@@ -39,9 +39,6 @@ use crate::target::HttpVersion;
 /// The memory of a request besides its buffer, mostly the state of its connection to the endpoint.
 const REQUEST_BYTES: usize = 4 * 1024;
 
-/// A web server finds a file at once. If it takes longer, it is waiting for an app.
-const FILE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
-
 /// What to do with the client's connection after a request.
 #[derive(Debug)]
 pub(super) enum After {
@@ -142,13 +139,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             spooled,
         };
         let responded = send_with_retries(worker, timers, options, now, request, &mut requester);
-        match responded.await {
-            Ok((after, _)) => Ok(after),
-            Err(failure @ (Failure::NoWriter(_) | Failure::NoEndpoint)) => {
-                Box::pin(requester.serve_file()).await.ok_or(failure)
-            }
-            Err(failure) => Err(failure),
-        }
+        responded.await.map(|(after, _)| after)
     }
 
     /// Receives as much of the body as is wanted before the first attempt.
@@ -226,7 +217,6 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             limit,
             time_left,
             write,
-            wants_file,
         } = attempt;
         let worker = self.worker;
         if self.is_recorded() {
@@ -268,7 +258,6 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             limit,
             time_left,
             write,
-            wants_file,
             backlog: Backlog::to_client(&worker.resources),
         };
         let relayed = if request.body_buffered {
@@ -349,11 +338,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         }
         // A request that cannot be retried must not race with the server closing the connection.
         let must_be_quiet = !(request.idempotent && request.body_buffered);
-        let entrance = self.properties.options.entrance.as_ref();
-        let upstream = self
-            .worker
-            .pool
-            .take(picked, entrance, now, must_be_quiet)?;
+        let upstream = self.worker.pool.take(picked, now, must_be_quiet)?;
         self.worker.metrics.upstream_reuses.add_one();
         Some(upstream)
     }
@@ -370,9 +355,7 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         let descriptor = descriptor.ok_or(AttemptError::Client(Failure::Exhausted))?;
         let timeouts = &worker.timeouts();
         let limit = time_left.map_or(timeouts.connect, |left| left.min(timeouts.connect));
-        let entrance = &self.properties.options.entrance;
-        let listener = entrance.as_ref().and_then(|it| picked.target().at(it));
-        let target = listener.as_ref().unwrap_or(picked.target());
+        let target = picked.target();
         let request = self.payload.ready(self.buffer);
         let sending = is_repeatable
             .then(|| target.connect_sending(request))
@@ -385,7 +368,6 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
         match connected {
             Ok(mut upstream) => {
                 upstream.descriptor = Some(descriptor);
-                upstream.entrance.clone_from(entrance);
                 worker.metrics.upstream_connects.add_one();
                 Ok((upstream, is_sent))
             }
@@ -497,32 +479,6 @@ struct ExchangeRequester<'e, 'a, R, W> {
     account: &'e Account,
     /// Taken by the attempt that sends the body.
     spooled: Option<Box<Spooled>>,
-}
-
-impl<R: AsyncRead + Unpin, W: Recipient> ExchangeRequester<'_, '_, R, W> {
-    /// Lets this host's web server respond with a static file, as it would on a plain server whose app is down.
-    /// `None` if the client has received nothing.
-    async fn serve_file(&mut self) -> Option<After> {
-        let worker = self.exchange.worker;
-        let options = &self.exchange.properties.options;
-        if !options.is_safe || options.is_write() || !self.request.body_buffered {
-            return None;
-        }
-        let picked = worker
-            .balancer
-            .pick_pinned(worker.gate.as_ref()?.file_server()?)?;
-        let attempt = Attempt {
-            picked: &picked,
-            started: Instant::now(),
-            via: Via::New,
-            may_abandon: false,
-            limit: FILE_TIMEOUT,
-            time_left: None,
-            write: None,
-            wants_file: true,
-        };
-        self.attempt(attempt).await.ok()
-    }
 }
 
 impl<R: AsyncRead + Unpin, W: Recipient> Requester for ExchangeRequester<'_, '_, R, W> {

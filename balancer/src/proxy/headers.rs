@@ -81,11 +81,6 @@ impl Client {
         &self.address
     }
 
-    /// Whether its own connection has TLS.
-    pub(super) fn is_secure(&self) -> bool {
-        self.scheme == "https"
-    }
-
     /// Whether it is a trusted proxy that received the request over HTTPS.
     pub(super) fn has_terminated_tls(&self, fields: &Fields<'_, '_>) -> bool {
         self.is_trusted

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use super::upstream::Upstream;
 use crate::balancer::{IdleCount, Picked};
 use crate::config::PoolConfig;
-use crate::target::Entrance;
 
 /// A safety margin before the endpoint's idle timeout, so that a request does not race with the close.
 const CLOSING: Duration = Duration::from_secs(1);
@@ -44,23 +43,20 @@ impl Pool {
     pub(super) fn take(
         &self,
         picked: &Picked,
-        entrance: Option<&Entrance>,
         now: Instant,
         must_be_quiet: bool,
     ) -> Option<Upstream> {
         let mut pools = self.idle.borrow_mut();
         let (_, idle) = pools.iter_mut().find(|(count, _)| count.is_of(picked))?;
-        while let Some(index) =
-            (idle.iter()).rposition(|it| it.upstream.entrance.as_ref() == entrance)
+        while let Some(Idle {
+            upstream,
+            responded,
+            until,
+        }) = idle.pop()
         {
-            let Idle {
-                upstream,
-                responded,
-                until,
-            } = idle.remove(index);
             if until < now {
                 // The connections before it are even older.
-                idle.drain(..index);
+                idle.clear();
                 return None;
             }
             let is_fit = if must_be_quiet {
@@ -99,13 +95,6 @@ impl Pool {
             pools.len() - 1
         });
         let (_, idle) = &mut pools[index];
-        // Requests for made-up names must not fill the pool with connections that nobody else can use.
-        if idle.len() >= self.config.idle_max
-            && let Some(other) =
-                (idle.iter()).position(|it| it.upstream.entrance != upstream.entrance)
-        {
-            idle.remove(other);
-        }
         if idle.len() < self.config.idle_max {
             idle.push(Idle {
                 upstream,

@@ -13,7 +13,6 @@ use crate::http1::{Field, Request};
 use crate::retry;
 use crate::routes::{Access, HashKey, Repeat, Route, Routes, path_of};
 use crate::strategy::{Spread, seed};
-use crate::target::Entrance;
 
 /// From this size on, a slow link to another node costs more than balancing gains.
 const LARGE_BODY: u64 = 1 << 20;
@@ -27,8 +26,6 @@ pub(super) struct RequestOptions {
     pub(super) spread: Option<Arc<Spread>>,
     /// The client's sticky endpoint.
     pub(super) stay: Option<EndpointId>,
-    /// Which of the endpoint's listeners gets the request, if it has several.
-    pub(super) entrance: Option<Entrance>,
     /// The method is safe (RFC 9110, 9.2.1).
     pub(super) is_safe: bool,
     /// The request announces a body of at least [`LARGE_BODY`] bytes.
@@ -93,7 +90,6 @@ impl RequestPolicy {
             is_large: matches!(request.framing, Framing::Length(LARGE_BODY..)),
             is_cookie_stale: stay.as_ref().is_some_and(|stay| stay.is_old),
             stay: stay.map(|stay| stay.endpoint),
-            entrance: None,
             key: hash_input.map_or(client, seed),
             timeout: fields.only(Field::BasicTimeout).and_then(seconds),
         }

@@ -86,8 +86,6 @@ pub(super) struct ResponseRelay<'a> {
     pub(super) time_left: Option<Duration>,
     /// Set if the response must be held until it is replicated.
     pub(super) write: Option<&'a Write<'a>>,
-    /// Only a static file is relayed. It reveals no write, so it is not held.
-    pub(super) wants_file: bool,
     pub(super) backlog: Backlog<'a>,
 }
 
@@ -201,11 +199,7 @@ impl ResponseRelay<'_> {
 
     /// The gate's wait for the bytes that have been read so far.
     fn ask_gate(&self, endpoint: &ReadHalf<'_>) -> Option<GateFuture<'_, Result<bool, String>>> {
-        let gate = self
-            .worker
-            .response_gate
-            .as_deref()
-            .filter(|_| !self.wants_file);
+        let gate = self.worker.response_gate.as_deref();
         let is_write = self.properties.options.is_write();
         (gate.filter(|_| endpoint.take_changes())?).hold(self.picked.id(), self.started, is_write)
     }
@@ -344,9 +338,6 @@ impl ResponseRelay<'_> {
         let Some((response, end)) = parsed else {
             return Ok(Step::Partial);
         };
-        if self.wants_file && !is_file(&response) {
-            return Err(RelayError::Client(Failure::NoEndpoint));
-        }
         match response.status {
             101 if !self.properties.asks_upgrade => {
                 return Err(malformed(InvalidResponse::SwitchingProtocols.to_string()));
@@ -503,16 +494,4 @@ impl ResponseRelay<'_> {
         self.worker.metrics.responses_cut.add_one();
         RelayError::Cut
     }
-}
-
-/// Web servers send the time of a file with it. An error does not count, because the file may be on another node.
-fn is_file(response: &Response<'_, '_>) -> bool {
-    let has = |name: &str| {
-        response
-            .fields
-            .iter()
-            .any(|(_, line)| line.name.eq_ignore_ascii_case(name))
-    };
-    (response.status == 304 || matches!(response.status, 200 | 206) && has("last-modified"))
-        && !has("set-cookie")
 }

@@ -12,9 +12,7 @@ use http::uri::Authority;
 
 use super::headers::{self, Client};
 use super::problem::RequestInfo;
-use crate::endpoint::EndpointId;
 use crate::http1::{Request, percent_encode};
-use crate::target::Entrance;
 use crate::tls::ServerTls;
 
 const CHALLENGES: &str = "/.well-known/acme-challenge/";
@@ -26,22 +24,6 @@ pub trait Site: fmt::Debug + Send + Sync {
 
     /// Whether HTTPS works for `host`, which is in lower case.
     fn has_certificate(&self, host: &str) -> bool;
-
-    /// Whether the servers have separate listeners for HTTP and HTTPS. The result must not change.
-    fn has_entrances(&self) -> bool {
-        false
-    }
-
-    /// Whether those servers have a site with TLS for `host`, which is in lower case.
-    fn serves_tls(&self, host: &str) -> bool {
-        let _ = host;
-        true
-    }
-
-    /// The endpoint on which another ACME client answers its challenges, if there is one.
-    fn challenged(&self) -> Option<EndpointId> {
-        None
-    }
 }
 
 /// How the proxy serves HTTPS.
@@ -67,13 +49,6 @@ pub(super) enum SiteResponse {
     },
 }
 
-/// The way of a request to a web server that has separate listeners.
-pub(super) struct SiteWay {
-    pub(super) entrance: Entrance,
-    /// The only endpoint that can respond.
-    pub(super) endpoint: Option<EndpointId>,
-}
-
 /// Whether [`Https::response`] must be asked. This is all that other requests pay.
 #[inline]
 pub(super) fn is_concerned(request: &Request<'_, '_>, client: &Client) -> bool {
@@ -81,24 +56,6 @@ pub(super) fn is_concerned(request: &Request<'_, '_>, client: &Client) -> bool {
 }
 
 impl Https {
-    /// Where a request goes that the proxy does not respond to itself.
-    pub(super) fn way(&self, request: &Request<'_, '_>, client: &Client) -> SiteWay {
-        let name = Authority::try_from(request.host)
-            .ok()
-            .filter(|_| client.is_secure());
-        let name = name.map(|it| it.host().trim_end_matches('.').to_ascii_lowercase());
-        let entrance = match name {
-            Some(name) if self.site.serves_tls(&name) => Entrance::Tls(name.into()),
-            None if client.is_secure() && self.site.serves_tls("") => Entrance::Tls("".into()),
-            _ => Entrance::Plain,
-        };
-        let is_challenge = request.target.starts_with(CHALLENGES);
-        SiteWay {
-            entrance,
-            endpoint: is_challenge.then(|| self.site.challenged()).flatten(),
-        }
-    }
-
     /// `None` if the request is for the app.
     pub(super) fn response(
         &self,

@@ -16,7 +16,7 @@ use super::transport::Transport;
 use crate::balancer::FailureKind;
 use crate::config::Timeouts;
 use crate::resources::{Claim, ResourceBudget};
-use crate::target::{ConnectingFlagged, Entrance, HttpVersion, Target, connect_unix};
+use crate::target::{ConnectingFlagged, HttpVersion, Target, connect_unix};
 
 /// Why connecting failed.
 #[derive(Debug, thiserror::Error)]
@@ -54,8 +54,6 @@ pub(super) struct Upstream {
     is_timeout_extended: bool,
     /// Held while it is open, also in the pool.
     pub(super) descriptor: Option<Claim<Arc<ResourceBudget>>>,
-    /// It carries only requests of this entrance.
-    pub(super) entrance: Option<Entrance>,
 }
 
 impl Upstream {
@@ -100,7 +98,6 @@ impl Upstream {
             transport,
             is_timeout_extended: false,
             descriptor: None,
-            entrance: None,
         })
     }
 

@@ -107,8 +107,6 @@ pub(super) struct Worker {
     untrusted: UntrustedForwarder,
     /// A copy of what `ports` says about HTTPS.
     https: RefCell<Option<Https>>,
-    /// Whether that has [`crate::Site::has_entrances`].
-    has_entrances: Cell<bool>,
     /// A copy of the current timeouts, so that reading them needs no synchronization.
     timeouts: Cell<Timeouts>,
     /// Not cryptographic: ids must be unique, but not secret.
@@ -132,7 +130,6 @@ impl Worker {
             ports: context.ports.clone(),
             untrusted: context.untrusted.clone(),
             https: RefCell::default(),
-            has_entrances: Cell::new(false),
             sweep: Rc::new(Sweep::new()),
             buffers: Rc::default(),
             pool: Pool::new(config.pool.clone()),
@@ -169,8 +166,6 @@ impl Worker {
     fn follow_ports(&self, acceptor: Option<&mut Acceptor>) {
         let ports = self.ports.state();
         self.https.replace(ports.https.clone());
-        let has_entrances = ports.https.iter().any(|it| it.site.has_entrances());
-        self.has_entrances.set(has_entrances);
         if let Some(acceptor) = acceptor {
             acceptor.follow(&ports, self.tls().is_some());
         }
@@ -191,17 +186,11 @@ impl Worker {
         let mut scratch = self.scratch.borrow_mut();
         let LogContext { id, entry, span } = notes;
         let mut site_response = None;
-        let mut site_way = None;
         let note = |request: &Request<'_, '_>| {
             if site::is_concerned(request, client)
                 && let Some(https) = &*self.https.borrow()
             {
                 site_response = https.response(request, client).map(Box::new);
-            }
-            if self.has_entrances.get()
-                && let Some(https) = &*self.https.borrow()
-            {
-                site_way = Some(https.way(request, client));
             }
             if let Some(address) = client.untrusted_forwarder(&request.fields) {
                 self.untrusted.note(address, Instant::now());
@@ -222,11 +211,6 @@ impl Worker {
         let taken = client_request.take((buffer, &mut scratch), by, client, randoms, id, note)?;
         if site_response.is_some() {
             client_request.properties.site_response = site_response;
-        }
-        if let Some(way) = site_way {
-            let options = &mut client_request.properties.options;
-            options.entrance = Some(way.entrance);
-            options.stay = way.endpoint.or(options.stay.take());
         }
         if let (Some(span), Some(tracer), true) = (span, &self.tracer, taken) {
             span.is_write = client_request.properties.options.is_write();

@@ -1,13 +1,13 @@
 """What a cluster costs a site, beside one plain host with the same site: `scripts/bench site`.
 
-Three hosts with systemd form a cluster with `--detect --service --closed`, in each public mode.
+Three hosts with systemd form a cluster with `--detect --service --public`.
 wrk requests each page over HTTPS, in turn from the plain host, the writer and a standby.
 
 Latency is one client's median. All hosts share this machine's CPUs, so capacity is derived from
 the CPU time per request with 16 clients: the plain host's, divided by that of the writer's host.
 At the end, 1,000 users stay connected and pause between their pages. No request may fail.
 
-  -k 'php and passthrough'   chooses among php and django, and passthrough and proxy
+  -k php                     chooses among php and django
   BENCH_ROUNDS               the measurements of which the median counts; default 3
   BENCH_PAGES                only the pages whose names contain this text, without the users
 """
@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import pytest
 
-from capacity.sites import MODES, Django, PhpWithWordPress, Site
+from capacity.sites import Django, PhpWithWordPress, Site
 from harness.machines import Machine
 from harness.steps.measuring import ROUNDS
 from harness.steps.systemd import report
@@ -108,14 +108,13 @@ def serve_users(site: Site, hosts: dict[str, Machine], pause: int, directory: Pa
         print(f"p99 {percentile(said, 99):.0f} ms")
 
 
-@pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("app", APPS)
-def test_site(boot, directory, app, mode):
+def test_site(boot, directory, app):
     *hosts, plain = boot(4)
     site = Site(APPS[app](), hosts, [plain])
-    site.form_cluster(mode)
+    site.form_cluster()
     wait(is_quiet, hosts[0])
-    print(f"\n{app}, {mode}")
+    print(f"\n{app}")
     for title, path in site.app.pages.items():
         if os.environ.get("BENCH_PAGES", "") in title:
             compare(site, plain, title, path)

@@ -18,7 +18,6 @@ from harness.support import TIMEOUT, parallel, repeating, wait
 from public.internet import HOST_NUMBER, NAME
 from public.sites import join, wait_settled
 
-MODES = {"passthrough": "--public=passthrough", "proxy": "--public=proxy"}
 STATIC = "/style.css"
 SERVER = f"""server {{
     listen 80;
@@ -210,12 +209,12 @@ class Site:
             self.app.fill(host)
         host.sh("systemctl enable --now nginx")
 
-    def form_cluster(self, mode: str) -> None:
+    def form_cluster(self) -> None:
         first, *others = self.hosts
         paths = self.app.pages.values()
         wait(self.visit, first, *paths)
         # WordPress would run on all hosts, and the writer's would then do only a part of the work.
-        flags = f"--app http://127.0.0.1 --run-on writer {MODES[mode]}"
+        flags = "--app http://127.0.0.1 --run-on writer --public"
         # The set-up finds the stores that the app uses meanwhile.
         with repeating(partial(self._visit_if_open, first, *paths)):
             set_up(first, detect(first, "init", flags))

@@ -70,7 +70,7 @@ def calls_per_request(site: Site, path: str, idle: dict[str, float]) -> dict[str
 @pytest.mark.engines("mariadb")
 def test_a_request_starts_no_thread_and_makes_few_system_calls(boot, engine):
     site = Site(Php(), boot(3))
-    site.form_cluster("passthrough")
+    site.form_cluster()
     site.visit(site.hosts[0], *site.app.pages.values())
     idle = idle_rates(site.hosts[0])
     excesses = []

@@ -170,7 +170,7 @@ def test_record_a_public_site(boot, directory, output, site, count):
             first.sh("systemctl start cron")
         before = digests(first, EDITED)
         recorded = {"visit": visit(first)}
-        set_up(first, detect(first, "init", f"--public=proxy {DEPLOY}"))
+        set_up(first, detect(first, "init", f"--public {DEPLOY}"))
         assert wait(visit, first) == recorded["visit"]
         if count > 1:
             recorded |= operate(*machines)

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from compatibility.proxy_mode import move_to_passthrough
 from compatibility.services import (
     DATABASE_DISK,
     JOURNAL,
@@ -57,6 +58,8 @@ def machines(boot, server, recorded):
         machine.sh(f"""useradd --system shop; useradd --system basic-agent
             rm -rf {" ".join(host["deleted"])}
             tar -xzf /mnt/recording/{server}-{machine.name}.tar.gz --overwrite -C /""")
+        if "http_port" in machine.sh(f"sed 's/#.*//' {CONFIG}"):
+            move_to_passthrough(Path(f"/proc/{machine.init()}/root"))
         install_agent(machine)
         machine.sh("systemctl start --no-block $(ls /etc/systemd/system/multi-user.target.wants)")
 
@@ -68,6 +71,11 @@ def machines(boot, server, recorded):
 def assert_serves(machine, program, recorded):
     assert wait(visit, machine) == recorded["visit"]
     assert program in machine.sh("ss -Hltnp sport = :443")
+
+
+def assert_passes_through(machine, recorded):
+    wait(machine.sh, "nft list table inet basic_agent")
+    assert wait(visit, machine) == recorded["visit"]
 
 
 def assert_standby(writer, standby):
@@ -91,7 +99,7 @@ def test_a_cluster_resumes_with_its_records_and_is_uninstalled(machines, server,
     wait(second.sh, f"grep jobs.report {CONFIG}")
     assert wait(second.sh, f"{REPORT_SCRIPT}; stat -c %a {REPORT_SCRIPT}") == "the report\n750\n"
     for machine in machines:
-        assert_serves(machine, "basic-agent", recorded)
+        assert_passes_through(machine, recorded)
         assert_subset(recorded["proofs"], wait(api, machine, "/v1/writer/proofs")["items"])
     assert_subset([recorded["scans"]], [wait(lambda: inventory(first)[SCANS])])
 
@@ -109,9 +117,9 @@ def test_a_cluster_resumes_with_its_records_and_is_uninstalled(machines, server,
 
 
 @pytest.mark.parametrize("server", ["apache2", "caddy"])
-def test_a_web_server_runs_behind_the_agent_and_gets_its_ports_back(machines, server, recorded):
+def test_a_web_server_resumes_with_passthrough_and_is_uninstalled(machines, server, recorded):
     [machine] = machines
-    assert_serves(machine, "basic-agent", recorded)
+    assert_passes_through(machine, recorded)
     assert_uninstall_restores(machine, server, recorded)
 
 

@@ -1,6 +1,6 @@
 """`uninstall` in every role, and under faults. Run by `scripts/soak lifecycle`.
 
-RELEASED_AGENT names the binary of the release cab6fb7e, and PRE_JOURNAL_RELEASED_AGENT that of
+RELEASED_AGENT names the binary of the release e855312c, and PRE_JOURNAL_RELEASED_AGENT that of
 542483ad, whose set-up keeps no journal.
 """
 

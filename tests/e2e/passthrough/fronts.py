@@ -71,7 +71,6 @@ NGINX_SHOP = f"""server_name {NAME};
         {TO_APP}
     }}"""
 
-# `--public=proxy` accepts this one.
 SIMPLE_NGINX = Front(
     "nginx",
     {

@@ -1,9 +1,5 @@
-"""A cluster admits nobody whom the one server kept out. Run by `scripts/soak passthrough`.
+"""A cluster admits nobody whom the one server kept out. Run by `scripts/soak passthrough`."""
 
-RELEASED_AGENT names the binary of the release cab6fb7e.
-"""
-
-import os
 import re
 from dataclasses import dataclass, replace
 
@@ -11,12 +7,13 @@ import pytest
 
 from harness.steps.systemd import PROXY, detect, set_up
 from harness.support import parallel, wait
+from lifecycle.steps import CONFIG
 from passthrough.fronts import APP, CADDY, KEYS, NGINX_FILE, NGINX_SHOP, SIMPLE_NGINX
 from passthrough.twins import EDGE_SYSTEM, findings, kernel_rules
 from passthrough.visitors import DROPPED_AFTER, OFFICE, STRANGER, Request
 from public.internet import NAME
-from public.journey import PROXIED, upgrade
-from public.sites import MOUNTS, join, wait_settled
+from public.journey import PASSTHROUGH
+from public.sites import join, wait_settled
 
 OPEN_PROXY = f"--proxy-listen 0.0.0.0:{PROXY}"
 
@@ -60,7 +57,6 @@ FOR_THE_OFFICE = replace(
         "address without TLS": (Request("/headers", port=80, source=OFFICE), 200),
     },
 )
-# The release accepts these two sites.
 IPV4_NGINX = replace(
     SIMPLE_NGINX,
     files={NGINX_FILE: f"server {{\n    listen 443 ssl;\n    {NGINX_SHOP}\n}}\n"},
@@ -83,11 +79,6 @@ CLOSED_SITES = [
     pytest.param(GUARDING_CADDY, "true", id="caddy"),
     pytest.param(IPV4_NGINX, IPV4_RULE, id="iptables"),
 ]
-
-
-@pytest.fixture
-def mounts():
-    return MOUNTS | {"/mnt/released": os.environ["RELEASED_AGENT"]}
 
 
 @pytest.mark.parametrize("name", FIREWALLS)
@@ -121,42 +112,33 @@ def test_a_firewall_keeps_its_effect(site_behind, name):
         site.visitors.get(host, source=OFFICE)
 
 
-def test_a_ban_holds_at_every_proxy(site_behind):
-    ufw = FIREWALLS["ufw"]
-    site = site_behind(SIMPLE_NGINX, 2, EDGE_SYSTEM)
-    parallel(lambda host: host.sh(ufw.enable), site.hosts)
-    site.form_cluster(PROXIED)
-    site.assert_ban_holds(ufw.ban, ufw.unban)
-
-
 @pytest.mark.parametrize(("front", "rule"), CLOSED_SITES)
 def test_bare_public_opens_no_port(site_behind, front, rule):
     site = site_behind(front, 1, EDGE_SYSTEM)
     for host in site.first, site.twin:
         host.sh(rule)
-    site.form_cluster(f"{PROXIED} {OPEN_PROXY}")
+    site.form_cluster(f"{PASSTHROUGH} {OPEN_PROXY}")
     site.assert_same_ports()
     site.assert_statuses(site.first)
 
 
 @pytest.mark.parametrize(("front", "rule"), CLOSED_SITES)
-def test_status_names_what_closes_a_released_clusters_ports(site_behind, front, rule):
+def test_status_names_what_closes_the_proxys_port(site_behind, front, rule):
     site = site_behind(front, 1, EDGE_SYSTEM)
     first = site.first
     for host in first, site.twin:
         host.sh(rule)
-    first.sh("install /mnt/released /usr/bin/basic-agent")
-    set_up(first, site.init_command(f"{PROXIED} {OPEN_PROXY}"))
-    assert (STRANGER, PROXY) in site.visitors.reachable(first, [PROXY])
+    site.form_cluster(f"{PASSTHROUGH} {OPEN_PROXY}")
+    first.sh(f"""sed -i 's/127.0.0.1:{PROXY}/0.0.0.0:{PROXY}/' {CONFIG}
+        systemctl restart basic-agent""")
+    wait(lambda: (STRANGER, PROXY) in site.visitors.reachable(first, [PROXY]))
 
-    upgrade(first)
     for finding in wait(lambda: findings(first, "port-opened") or False):
         print(finding)
         first.sh("basic-agent status", code=1)
         [command] = re.findall(r"`sudo (basic-agent configure --\S+ p.*?)`", finding["next"])
         first.sh(f"{command} --yes")
     wait_settled(site.hosts)
-    # Until the app runs, the agent has its other port, with the release's settings also by IPv6.
     wait(site.visitors.get, first, "/", OFFICE)
     site.assert_same_ports()
 
@@ -166,7 +148,7 @@ def test_a_host_without_nftables_is_refused_or_reported(site_behind):
     first = site.first
     rules = kernel_rules(first)
     first.sh("mv /usr/sbin/nft /srv")
-    assert "use --public=proxy" in first.sh(site.init_command(), code=1)
+    assert "needs nftables" in first.sh(site.init_command(), code=1)
     first.sh("mv /srv/nft /usr/sbin; test ! -e /etc/basic-agent/basic-agent.toml")
     assert kernel_rules(first) == rules
 

@@ -2,27 +2,36 @@
 
 import itertools
 import json
-import time
 from collections import Counter
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from http.client import HTTPException
 
 from harness.networks import UNKNOWN_MAC
-from harness.steps.systemd import set_up, wait_writer
-from harness.support import repeating, wait
-from harness.twin.record import ALLOWANCE
-from passthrough.fronts import NGINX, SIMPLE_NGINX
-from passthrough.twins import kernel_rules
-from passthrough.visitors import STRANGER, Request
+from harness.steps.systemd import is_active, set_up, wait_writer
+from harness.support import MIB, repeating, wait
+from passthrough.fronts import NGINX, NGINX_TLS, SIMPLE_NGINX
+from passthrough.visitors import Request
 from public.internet import NAME
-from public.journey import PASSTHROUGH, PROXIED
+from public.journey import PASSTHROUGH
 from public.sites import join, wait_settled, web_files, writer_of
 
 UPLOAD = b"x" * 100_000
 WRITE_TIMEOUT = 10
 # Each node keeps a SQLite file of its own.
 OWN_DATABASE = "--set app.dismiss=/var/lib/shop"
+# Its front page fails once the set-up has written the agent's unit.
+SUBTLE_SITE = f"""server {{
+    listen 443 ssl;
+    server_name subtle.test;
+    {NGINX_TLS}
+    if (-f /etc/systemd/system/basic-agent.service.d/10-setup.conf) {{ return 404; }}
+    return 200;
+}}
+"""
+# Longer than the usual timeouts of a proxy.
+SILENT_SECONDS = 65
+DOWNLOAD_SIZE = 64 * MIB
 
 
 class Customers:
@@ -129,62 +138,51 @@ def test_releases_and_standbys_are_judged_by_their_pages(site_behind):
     assert "Permission denied" in said and writer_of(site.hosts) is writer
 
 
-@contextmanager
-def brief_interruptions(site):
-    """A host's requests may fail while its ports change hands, and none may lose its address."""
-    seconds = {host.name: set() for host in site.hosts}
-
-    def visit(host):
-        began = int(time.time())
-        with suppress(OSError):
-            reply = site.visitors.send(host, Request("/headers"), ALLOWANCE)
-            if reply.status == 200:
-                assert STRANGER in reply.text
-                return
-        seconds[host.name].update(range(began, int(time.time()) + 1))
-
-    with repeating(*(partial(visit, host) for host in site.hosts)):
-        yield
-    failed = {name: len(own) for name, own in seconds.items()}
-    print(f"seconds with failed requests: {failed}")
-    assert max(failed.values()) <= ALLOWANCE
-
-
-def test_configure_moves_a_cluster_between_the_modes(site_behind):
+def test_configure_gives_an_existing_cluster_its_ports(site_behind):
     site = site_behind(SIMPLE_NGINX, 3)
     first, second, third = site.hosts
     files = web_files(first)
-    plain_rules = [kernel_rules(host) for host in site.hosts]
-
-    def move_to(mode):
-        first.sh(f"basic-agent handover {first.name}")
-        print(first.sh(f"basic-agent configure {mode} --yes 2>&1"))
-        wait_settled(site.hosts)
-
-    def assert_passes_through():
-        for writer in second, first:
-            first.sh(f"basic-agent handover {writer.name}")
-            site.assert_same_responses()
-        site.assert_same_ports()
-        assert web_files(first) == files
-
     set_up(first, site.init_command("--app http://127.0.0.1:8080"))
     join(second, first)
     join(third, first)
-    move_to(PASSTHROUGH)
-    assert_passes_through()
 
-    with brief_interruptions(site):
-        move_to(PROXIED)
-    for host in site.hosts:
-        assert "basic-agent" in host.sh("ss -Hltnp sport = :443")
-        site.assert_statuses(host)
+    first.sh(f"basic-agent handover {first.name}")
+    print(first.sh(f"basic-agent configure {PASSTHROUGH} --yes 2>&1"))
+    wait_settled(site.hosts)
+    for writer in second, first:
+        first.sh(f"basic-agent handover {writer.name}")
+        site.assert_same_responses()
     site.assert_same_ports()
-    assert [kernel_rules(host) for host in site.hosts] == plain_rules
+    assert web_files(first) == files
 
-    with brief_interruptions(site):
-        move_to(PASSTHROUGH)
-    assert_passes_through()
+
+def test_a_set_up_that_changes_a_status_is_undone(site_behind):
+    site = site_behind(SIMPLE_NGINX, 1)
+    first = site.first
+    first.write("/etc/nginx/sites-enabled/subtle", SUBTLE_SITE)
+    first.sh("systemctl restart nginx")
+    files = web_files(first)
+    said = first.sh(site.init_command(), code=1)
+    assert "subtle.test at port 443 gives the status 404" in said, said
+    assert web_files(first) == files and not is_active(first, "basic-agent")
+    wait(site.visitors.get, first)
+    site.assert_same_responses()
+
+
+def test_a_silent_stream_and_a_paused_download_survive(site_behind):
+    site = site_behind(SIMPLE_NGINX, 2)
+    _, second = site.hosts
+    for host in site.hosts:
+        host.sh(f"truncate --size {DOWNLOAD_SIZE} /srv/shop/files/large")
+    site.form_cluster()
+
+    # The download is paused for as long as the stream is silent.
+    with closing(site.visitors.open(second, Request())) as download:
+        download.request("GET", "/files/large")
+        paused = download.getresponse()
+        events = Request(f"/events/{SILENT_SECONDS}")
+        assert "last" in site.visitors.send(second, events, 2 * SILENT_SECONDS).text
+        assert len(paused.read()) == DOWNLOAD_SIZE
 
 
 def test_connections_are_balanced_if_the_app_runs_on_all_nodes(site_behind):

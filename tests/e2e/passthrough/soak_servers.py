@@ -7,8 +7,8 @@ from harness.support import wait
 from passthrough.fronts import APACHE, CADDY, HAPROXY
 from passthrough.twins import EDGE_SYSTEM, file_stamps
 from public.internet import NAME
-from public.journey import PASSTHROUGH, renew, there_and_back
-from public.sites import Apache, Caddy, Nginx, join, live_site, wait_settled
+from public.journey import PASSTHROUGH, renew
+from public.sites import Nginx, join, live_site, wait_settled
 
 TLS_ONLY_SITE = f"""server {{
     listen 443 ssl;
@@ -47,12 +47,6 @@ def test_the_server_responds_as_its_twin_does(site_behind, front):
     site.assert_same_responses()
     site.close_for_maintenance()
     assert file_stamps(first) == files
-
-
-@pytest.mark.parametrize("site", [Nginx(), Apache(), Caddy()], ids=lambda site: site.unit)
-def test_a_site_with_an_acme_client_keeps_its_address(boot, directory, site):
-    with live_site(boot, directory, site, 3) as (internet, machines):
-        there_and_back(site, internet, machines, PASSTHROUGH)
 
 
 def test_certbots_own_server_gets_its_challenge_through_a_standby(boot, directory):

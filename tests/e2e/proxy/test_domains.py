@@ -138,7 +138,7 @@ def test_nginx_makes_way_and_sees_the_client(agents, authority, directory):
         start_site(authority, [node])
         refusal = node.cli("certificates add", WWW, code=1)
         assert "port 80 is held by nginx" in refusal
-        assert "`sudo basic-agent configure --public=proxy`" in refusal
+        assert "give it an address such as 127.0.0.1:8080" in refusal
         assert authority.count(NEW_ORDER) == 0
     with nginx(""):
         node.cli("certificates add", WWW)

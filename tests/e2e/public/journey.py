@@ -16,7 +16,7 @@ from public.sites import (
     writer_of,
 )
 
-PROXIED, PASSTHROUGH = "--public=proxy", "--public"
+PASSTHROUGH = "--public"
 
 
 def observe(site, internet, host=None):
@@ -73,12 +73,12 @@ def upgrade(machine):
         systemctl restart basic-agent""")
 
 
-def form_cluster(site, internet, machines, mode=PROXIED):
+def form_cluster(site, internet, machines):
     """Returns what the visitor has seen before."""
     first, *others = machines
     before = observe(site, internet)
     with internet.visiting("init", may_fail=True):
-        set_up(first, detect(first, "init", f"{mode} {DEPLOY}"))
+        set_up(first, detect(first, "init", f"{PASSTHROUGH} {DEPLOY}"))
     with internet.visiting("join"):
         parallel(lambda machine: join(machine, first), others)
         wait_settled(machines)
@@ -86,11 +86,11 @@ def form_cluster(site, internet, machines, mode=PROXIED):
     return before
 
 
-def there_and_back(site, internet, machines, mode=PROXIED):
+def there_and_back(site, internet, machines):
     first, second, third = machines
     files = web_files(first)
-    facts = form_cluster(site, internet, machines, mode)
-    assert mode == PROXIED or web_files(first) == files
+    facts = form_cluster(site, internet, machines)
+    assert web_files(first) == files
     with internet.visiting("handover"):
         first.sh(f"basic-agent handover {second.name}")
         place_order(internet, "moved")
@@ -139,8 +139,8 @@ def there_and_back(site, internet, machines, mode=PROXIED):
     facts = observe(site, internet)
     with internet.visiting("again", may_fail=True):
         set_up(first, detect(first, "init"))
-    assert ("basic-agent" in first.sh("ss -Hltnp sport = :443")) == (mode == PROXIED)
-    assert ("tproxy" in first.sh("nft list ruleset")) == (mode == PASSTHROUGH)
+    assert "basic-agent" not in first.sh("ss -Hltnp sport = :443")
+    assert "tproxy" in first.sh("nft list ruleset")
     assert observe(site, internet) == facts
 
 

@@ -235,6 +235,6 @@ def writer_of(machines):
 
 
 def web_files(machine):
-    """The digests of what the set-up changes, and `uninstall` must restore."""
+    """The digests of the web servers' files, which the set-up must leave as they are."""
     trees = "/etc/nginx /etc/apache2 /etc/caddy /etc/letsencrypt/cli.ini"
     return set(machine.sh(f"find {trees} ! -type d -exec md5sum {{}} +", None).splitlines())

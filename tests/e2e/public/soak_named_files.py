@@ -65,7 +65,7 @@ def test_another_writer_renews_with_certbots_hook_and_with_acme_sh(boot, directo
             echo 'renew_hook = /opt/hooks/renewed' >>/etc/letsencrypt/renewal/{NAME}.conf""")
         add_acme_sh(first)
         before = web_files(first)
-        set_up(first, detect(first, "init", f"--public=proxy {DEPLOY}"))
+        set_up(first, detect(first, "init", f"--public {DEPLOY}"))
         first.sh(f"grep '^#basic-agent job' {CRONTAB}")
 
         plugin = second.sh("ls -d /usr/lib/python3/dist-packages/certbot_nginx-*").strip()
@@ -77,13 +77,6 @@ def test_another_writer_renews_with_certbots_hook_and_with_acme_sh(boot, directo
         wait_settled(machines)
         second.sh(f"test -x {UPDATE}; test -d /srv/challenges")
         assert second.sh(f"stat -c %a /opt/hooks {INSTALLED}") == "700\n700\n"
-        for machine in machines:
-            assert "_params" not in machine.sh("dpkg --verify nginx-common", None)
-
-        first.sh("echo '# an upgrade' >>/etc/nginx/proxy_params")
-        wait(first.sh, "basic-agent status | grep 'proxy_params.*no effect yet'")
-        first.sh("basic-agent configure --public=proxy --yes")
-        second.sh("grep 'an upgrade' /etc/nginx/proxy_params.basic-agent")
 
         first.sh(f"basic-agent handover {second.name}")
         certificate = f"cat {INSTALLED}/own.pem"
@@ -93,7 +86,7 @@ def test_another_writer_renews_with_certbots_hook_and_with_acme_sh(boot, directo
         wait(second.sh, "test -e /run/renewed")
         wait_settled(machines)
 
-        first.sh("basic-agent uninstall --yes; sed -i '$d' /etc/nginx/proxy_params")
+        first.sh("basic-agent uninstall --yes")
         assert all(INSTALLED in line for line in before ^ web_files(first))
 
 
@@ -107,7 +100,7 @@ def test_caddy_with_variables_and_without_its_api(boot, directory):
             printf 'own.test {{\\ntls %s %s\\n}}\\n' $PWD/own/own.pem $PWD/own/own.key >>Caddyfile
             systemctl restart caddy""")
         wait(internet.get, "/")
-        set_up(first, detect(first, "init", "--public=proxy"))
+        set_up(first, detect(first, "init", "--public"))
         token = first.sh("basic-agent token").strip()
         assert "the same variables" in second.sh(detect(second, "join", token=token), code=1)
         drop_in(second, "caddy", variables)
@@ -116,7 +109,7 @@ def test_caddy_with_variables_and_without_its_api(boot, directory):
         assert second.sh("stat -c '%U %a' /etc/caddy/own") == "caddy 700\n"
 
         first.sh("""sed -i '/reverse_proxy/i respond /new added' /etc/caddy/Caddyfile
-            basic-agent configure --public=proxy --yes""")
+            basic-agent configure --public --yes""")
         wait(lambda: "added" in str(internet.get("/new")))
         first.sh(f"basic-agent handover {second.name}")
         wait(lambda: "added" in str(internet.get("/new", second)))

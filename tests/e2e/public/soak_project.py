@@ -103,7 +103,7 @@ def test_the_project_keeps_its_addresses(directory):
 
             deploy = f"--set 'deploy.update=[\"{UPDATE}\"]' --set deploy.observe=1s"
             with internet.visiting("init", may_fail=True):
-                set_up(first, detect(first, "init", f"--public=proxy {deploy}"))
+                set_up(first, detect(first, "init", f"--public {deploy}"))
             with internet.visiting("join"):
                 for host in (second, third):
                     join(host, first)

@@ -1,6 +1,6 @@
 """A live site that the last release has clustered. Run by `scripts/soak lifecycle`, as root.
 
-RELEASED_AGENT names the binary of the release cab6fb7e. AGENT_DEB may name the package from
+RELEASED_AGENT names the binary of the release e855312c. AGENT_DEB may name the package from
 `scripts/package`, which is then installed in place of the binary under test.
 """
 
@@ -12,7 +12,7 @@ from apps.applications import Client
 from harness.steps.packages import apt_install, pack, pack_release, upgrade_under_writes
 from harness.steps.systemd import PROXY, SHOP, detect, init, set_up
 from harness.support import wait
-from public.journey import PASSTHROUGH, PROXIED, assert_same_everywhere, observe
+from public.journey import assert_same_everywhere, observe
 from public.sites import (
     DEPLOY,
     MOUNTS,
@@ -29,11 +29,11 @@ from public.sites import (
 
 @pytest.fixture
 def mounts(directory):
-    pack_release(directory, "0.1.0-1", "cab6fb7e", os.environ["RELEASED_AGENT"])
+    pack_release(directory, "0.2.0-0", "e855312c", os.environ["RELEASED_AGENT"])
     if not (current := os.environ.get("AGENT_DEB")):
         pack(directory, "0.2.0-1")
         current = directory / "basic-agent_0.2.0-1.deb"
-    released = directory / "basic-agent_0.1.0-1.deb"
+    released = directory / "basic-agent_0.2.0-0.deb"
     return MOUNTS | {"/mnt/released.deb": released, "/mnt/current.deb": current}
 
 
@@ -64,7 +64,7 @@ def test_a_released_cluster_is_upgraded_gets_the_ports_and_is_uninstalled(boot, 
         wait(first.sh, f"basic-agent handover {first.name}")
         wait(internet.get, "/")
         with internet.visiting("the move to the ports", may_fail=True):
-            print(first.sh("basic-agent configure --public=proxy 2>&1"))
+            print(first.sh("basic-agent configure --public 2>&1"))
         wait_settled(machines)
         with internet.visiting("a deployment and a handover"):
             first.sh("basic-agent deploy v2")
@@ -79,28 +79,35 @@ def test_a_released_cluster_is_upgraded_gets_the_ports_and_is_uninstalled(boot, 
         assert orders(internet) == placed
 
 
-def test_a_released_cluster_is_upgraded_and_moves_to_passthrough_and_the_mirror(boot, directory):
+def test_a_released_cluster_leaves_the_proxy_mode_and_is_upgraded(boot, directory):
     site = Nginx()
     with live_site(boot, directory, site, 3) as (internet, machines):
         first, second, third = machines
         files, facts = web_files(first), observe(site, internet)
         for machine in machines:
             apt_install(machine, "released")
-        set_up(first, detect(first, "init", PROXIED))
+        set_up(first, detect(first, "init", "--public=proxy"))
         for machine in second, third:
             join(machine, first)
         wait_settled(machines)
-        placed = {"before"} | upgrade_under_writes(
-            machines, lambda machine, name: place_order(internet, name, machine)
-        )
 
-        wait(first.sh, f"basic-agent handover {first.name}")
-        wait_settled(machines)
+        installed = third.sh("cksum /usr/bin/basic-agent")
+        with internet.visiting("the refused upgrade", host=third):
+            refusal = third.sh("! dpkg --install /mnt/current.deb 2>&1")
+        assert "basic-agent configure --public=passthrough" in refusal
+        assert third.sh("cksum /usr/bin/basic-agent") == installed
+
         with internet.visiting("the move to passthrough", may_fail=True):
-            print(first.sh(f"basic-agent configure {PASSTHROUGH} --yes 2>&1"))
+            print(first.sh("basic-agent configure --public=passthrough --yes 2>&1"))
         wait(first.sh, f"basic-agent handover {first.name}")
         wait_settled(machines)
         assert web_files(first) == files, web_files(first) ^ files
+
+        placed = {"before"} | upgrade_under_writes(
+            machines, lambda machine, name: place_order(internet, name, machine)
+        )
+        wait(first.sh, f"basic-agent handover {first.name}")
+        wait_settled(machines)
         with internet.visiting("the move to the mirror"):
             print(first.sh("basic-agent configure --mirror --yes 2>&1"))
             wait(first.sh, f"basic-agent handover {first.name}")

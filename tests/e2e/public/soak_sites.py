@@ -4,7 +4,6 @@ Run by `scripts/soak public`, as root.
 """
 
 import json
-import re
 from types import SimpleNamespace
 
 import pytest
@@ -80,7 +79,7 @@ def test_an_existing_cluster_gets_the_ports_with_one_command(boot, directory):
 
         assert "configure --public" in wait(finding, first, "address-on-one-host")["next"]
         with internet.visiting("configure", may_fail=True):
-            print(first.sh("basic-agent configure --public=proxy 2>&1"))
+            print(first.sh("basic-agent configure --public 2>&1"))
         wait_settled(machines)
         with internet.visiting("handover"):
             first.sh(f"basic-agent handover {second.name}")
@@ -93,28 +92,11 @@ def test_an_existing_cluster_gets_the_ports_with_one_command(boot, directory):
         news = 'server { listen 80; server_name news.test; return 200 "the news"; }'
         first.write("/etc/nginx/conf.d/news.conf", news)
         with internet.visiting("edit"):
-            print(first.sh("basic-agent configure --public=proxy 2>&1"))
+            print(first.sh("basic-agent configure --public 2>&1"))
             wait_settled(machines)
         for writer in machines:
             first.sh(f"basic-agent handover {writer.name}")
             assert internet.get("/", name="news.test", secure=False) == "the news"
-
-
-def test_strangers_are_refused_and_harm_nobody(boot, directory):
-    site = Nginx()
-    with live_site(boot, directory, site, 2) as (internet, machines):
-        first, second = machines
-        rule = "server { listen 80; if ($server_addr != 127.0.0.1) { return 403; } }"
-        first.write("/etc/nginx/conf.d/rule.conf", rule)
-        assert "server's own address" in first.sh(detect(first, "init", "--public=proxy"), code=1)
-        first.sh("rm /etc/nginx/conf.d/rule.conf")
-        form_cluster(site, internet, machines)
-        for _ in range(20):
-            assert internet.request("/", second, name="stranger.test", secure=False)[0] == 403
-            assert internet.request("/", second, headers={"Host": "stranger.test"})[0] < 500
-        for machine in machines:
-            assert "ejected" not in machine.sh("journalctl -u basic-agent --since=-10s")
-        wait_settled(machines)
 
 
 def test_the_test_names_what_a_standby_lacks(boot, directory):
@@ -151,13 +133,13 @@ def test_a_failover_avoids_the_standby_that_has_failed_its_test(boot, directory)
         assert writer_of([third, second]) is third
 
 
-def test_a_set_up_that_fails_gives_the_ports_back(boot, directory):
+def test_a_set_up_that_fails_leaves_the_site_as_it_was(boot, directory):
     site = Nginx()
     with live_site(boot, directory, site, 1) as (internet, [machine]):
         before, files = observe(site, internet), web_files(machine)
         block = "[Service]\nExecStartPre=/bin/false\n"
         machine.write("/etc/systemd/system/basic-agent.service.d/test.conf", block)
-        machine.sh(f"systemctl daemon-reload; ! {detect(machine, 'init', '--public=proxy')}")
+        machine.sh(f"systemctl daemon-reload; ! {detect(machine, 'init', '--public')}")
         assert web_files(machine) == files
         assert wait(observe, site, internet) == before
 
@@ -169,7 +151,7 @@ def test_a_web_server_that_cannot_start_is_reported_and_gets_no_role(boot, direc
         dump = "0 3 * * * root pg_dump blog >/var/backups/blog.sql\n"
         for machine in machines:
             machine.write("/etc/cron.d/dump", dump)
-            # The app's port behind nginx is no address of the site, and must cause no finding.
+            # The app's port behind nginx is passed through too, and must cause no finding.
             drop_in(machine, "shop", f"Environment=GREETER_PORT={GREETER} LISTEN_ADDRESS=0.0.0.0")
         first.sh("systemctl enable --now cron; systemctl restart shop")
         wait(internet.get, "/")
@@ -193,16 +175,13 @@ def test_a_new_name_gets_its_redirect_and_outlasts_a_rollback(boot, directory):
         machine.sh("install -d /var/backups/shop; umask 77; openssl rand -hex 32 >/etc/backup.key")
         backup = {"dir": "/var/backups/shop", "key_file": "/etc/backup.key", "continuous": "true"}
         flags = " ".join(f"--set backup.{key}={value}" for key, value in backup.items())
-        set_up(machine, detect(machine, "init", f"--public=proxy {flags}"))
+        set_up(machine, detect(machine, "init", f"--public {flags}"))
         moment = restorable_moment(SimpleNamespace(get=lambda path: api(machine, path)))
 
         machine.write(file, f'server {{ listen 80; server_name {name}; return 200 "news"; }}')
-        machine.sh("basic-agent configure --public=proxy --yes")
+        machine.sh("basic-agent configure --public --yes")
         certbot(machine, internet, "nginx", name)
-        said = machine.sh("basic-agent configure --public=proxy --yes 2>&1")
-        [line] = re.findall(rf"{name} is served over plain HTTP too.*?`(.*?)`", said)
-        machine.write(file, machine.sh(f"cat {file}").replace("return 200", f"{line} return 200"))
-        assert "plain HTTP" not in machine.sh("basic-agent configure --public=proxy --yes 2>&1")
+        machine.sh("basic-agent configure --public --yes")
         wait(lambda: internet.request("/", name=name, secure=False)[0] == 301)
 
         place_order(internet, "mistake")
@@ -218,7 +197,7 @@ def back_up(first, second):
     first.sh(f"install -d {STORE}; umask 77; openssl rand -hex 32 >{KEY}")
     backup = {"dir": STORE, "key_file": KEY, "continuous": "true"}
     flags = " ".join(f"--set backup.{key}={value}" for key, value in backup.items())
-    set_up(first, detect(first, "init", f"--public=proxy {flags}"))
+    set_up(first, detect(first, "init", f"--public {flags}"))
     restorable_moment(SimpleNamespace(get=lambda path: api(first, path)))
     wait(first.sh, f"ls {STORE}/*.backup")
     second.write(KEY, first.sh(f"cat {KEY}"))
@@ -236,7 +215,7 @@ def edit_site(machine):
     versions = f"ls {STORE}/continuous/settings"
     before = wait(machine.sh, versions)
     machine.sh(f"sed -i --follow-symlinks '1i {EDIT}' {SITE_FILE}")
-    machine.sh("basic-agent configure --public=proxy --yes")
+    machine.sh("basic-agent configure --public --yes")
     wait(lambda: machine.sh(versions) != before)
 
 

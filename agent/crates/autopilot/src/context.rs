@@ -176,7 +176,7 @@ impl Context {
 
     /// Whether the site's ports lead through the agent to a web server.
     pub(crate) fn has_web_server(&self) -> bool {
-        self.reloaded(|settings| settings.public.web_server().is_some()) == Some(true)
+        self.reloaded(|settings| settings.public.server.is_some()) == Some(true)
     }
 
     pub(crate) fn trial_timeout(&self) -> Option<Duration> {

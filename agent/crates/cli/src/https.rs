@@ -1,6 +1,5 @@
 //! `certificates` and `maintenance`.
 
-use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::https::{CertificateList, DomainChanged, MaintenanceSet};
@@ -10,7 +9,6 @@ use serde_json::json;
 
 use crate::CliError;
 use crate::client::{Client, Target};
-use crate::configure::Configure;
 use crate::flags::ChangeArgs;
 use crate::output::Output;
 use crate::table::{Cell, Table};
@@ -49,10 +47,6 @@ enum Action {
         /// Add it even if a node is down or cannot listen on ports 80 and 443.
         #[arg(long)]
         force: bool,
-        /// First move the web server behind the proxy, as `configure --public=proxy` does. In a terminal, the command offers that
-        /// by itself.
-        #[arg(long)]
-        public: bool,
     },
     /// Stop serving and renewing a domain that was added.
     Remove {
@@ -72,32 +66,6 @@ pub(super) struct Maintenance {
 }
 
 impl Certificates {
-    /// Before `add`, moves a web server that has the ports, if the operator wants that.
-    pub(super) fn free_ports(
-        &self,
-        environment: &Environment,
-        output: &mut Output,
-    ) -> Result<(), CliError> {
-        let Some(Command::Change(Action::Add { public, force, .. })) = &self.action else {
-            return Ok(());
-        };
-        let may_ask = !force && !self.change.format.json && std::io::stdin().is_terminal();
-        let mut is_wanted = *public;
-        if !is_wanted
-            && may_ask
-            && let Some(server) = basic_agent_setup::public::holder()
-        {
-            let question = format!(
-                "{server} has port 80 or 443, which the proxy needs. Type yes to see a plan that moves it behind the proxy:"
-            );
-            is_wanted = output.ask(&question) == "yes";
-        }
-        if !is_wanted {
-            return Ok(());
-        }
-        Configure::public(self.change.client.credentials.clone()).execute(environment, output)
-    }
-
     pub(super) async fn execute(
         self,
         environment: &Environment,
@@ -140,7 +108,7 @@ impl Certificates {
     ) -> Result<(), CliError> {
         let target = Target::new("/v1/certificates");
         let response = match action {
-            Action::Add { domain, force, .. } => {
+            Action::Add { domain, force } => {
                 let body = self.change.body(json!({ "force": force }));
                 client.put(target.segment(domain), body).await?
             }

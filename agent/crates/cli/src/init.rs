@@ -8,7 +8,6 @@ use basic_agent_setup::apply::{self, Chores};
 use basic_agent_setup::journal::Transaction;
 use basic_agent_setup::node::{self, NewNode, read_or_make_secret};
 use basic_agent_setup::plan::{Origin, Request};
-use basic_agent_setup::public::Mode;
 use basic_agent_setup::reach::Contact;
 use basic_agent_setup::systemd::service::{self, Service};
 use basic_agent_setup::{platform, preflight};
@@ -16,7 +15,6 @@ use basic_agent_wiring::{database, primary};
 use basic_membership::Identity;
 use basic_sql::Topology;
 use clap::Args;
-use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde_json::json;
 
 use super::backup::RecoveryArgs;
@@ -45,10 +43,9 @@ pub(super) struct SetupArgs {
     /// server, with its certificates, and the other ports of the app and its services. `join` follows the cluster.
     ///
     /// The web server stays as it is, and connections are passed on from the client's own address.
-    /// --public=proxy instead moves the server to loopback, and puts the agent's proxy in its place.
-    #[arg(long, requires_all = ["detect", "service"], value_name = "MODE", value_parser = public_mode())]
+    #[arg(long, requires_all = ["detect", "service"], value_name = "MODE", value_parser = Passthrough::parse)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "passthrough")]
-    public: Option<Mode>,
+    public: Option<Passthrough>,
     /// With --detect and --service, keep the other hosts' code and settings equal to the writer's. The app then runs only
     /// on the writer, unless --run-on says otherwise. `join` follows the cluster.
     #[arg(long, requires_all = ["detect", "service"])]
@@ -106,7 +103,7 @@ impl SetupArgs {
     /// Adds the flags that `setup` implies on the first host.
     pub(super) fn recommend(&mut self) {
         self.mirror = true;
-        self.public.get_or_insert(Mode::Passthrough);
+        self.public = Some(Passthrough);
     }
 
     /// Whether the operator can be asked, and has not said that they are not to be.
@@ -183,7 +180,7 @@ impl SetupArgs {
             file,
             flags,
             is_service: self.service,
-            public: self.public,
+            is_public: self.public.is_some(),
             is_confirmed: self.yes,
             checks: !self.no_check,
             origin,
@@ -413,13 +410,18 @@ pub(super) fn log_decisions() -> Result<(), CliError> {
     Ok(basic_agent_observe::telemetry::init(&log)?)
 }
 
-/// Reads the value of `--public`.
-pub(super) fn public_mode() -> impl TypedValueParser<Value = Mode> {
-    PossibleValuesParser::new(["proxy", "passthrough"]).map(|name| {
-        if name == "proxy" {
-            Mode::Proxy
-        } else {
-            Mode::Passthrough
+/// The only value that `--public` takes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Passthrough;
+
+impl Passthrough {
+    pub(super) fn parse(mode: &str) -> Result<Self, &'static str> {
+        match mode {
+            "passthrough" => Ok(Self),
+            "proxy" => Err(
+                "that mode has been removed. Use --public, which leaves the web server's files as they are",
+            ),
+            _ => Err("the only mode is passthrough"),
         }
-    })
+    }
 }

@@ -430,10 +430,7 @@ impl Cli {
                 let client = Client::new(strategy.client.api(&environment)?);
                 block_on(strategy.execute(&client, output))
             }
-            Command::Certificates(command) => {
-                command.free_ports(&environment, output)?;
-                block_on(command.execute(&environment, output))
-            }
+            Command::Certificates(command) => block_on(command.execute(&environment, output)),
             Command::Maintenance(command) => block_on(command.execute(&environment, output)),
             Command::Migrate(migrate) => block_on(migrate.execute(&environment, output)),
             Command::Link(link) => block_on(link.execute(&environment, output)),

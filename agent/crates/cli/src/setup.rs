@@ -72,11 +72,7 @@ pub(super) fn note_missing(settings: &Settings, output: &mut Output) {
 /// `setup` implies these flags, so no other needs them.
 fn without_implied(flag: Arg) -> Arg {
     match flag.get_id().as_str() {
-        "detect" | "service" | "mirror" => flag.requires(Resettable::Reset).hide(true),
-        "public" => flag
-            .requires(Resettable::Reset)
-            .long_help(None)
-            .help("How the site's own ports work on every node [default: passthrough]"),
+        "detect" | "service" | "mirror" | "public" => flag.requires(Resettable::Reset).hide(true),
         "run-on" => flag.help("Where the app runs: writer, or all [default: writer]"),
         "yes" => flag.requires(Resettable::Reset).help("Do not ask"),
         _ => flag,

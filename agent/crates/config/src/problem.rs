@@ -107,6 +107,12 @@ pub enum Fault {
     /// A key in the cluster-wide settings that only a node may set.
     #[error("cannot be set cluster-wide; set it in each node's own configuration")]
     LocalOnly,
+    /// A web server without passthrough. Releases up to 0.2.0 moved such a server to loopback, and only they can move it back.
+    #[error(
+        "without [public] passthrough, this is the mode --public=proxy, which has been removed. Install release 0.2.0, \
+         run `sudo basic-agent configure --public=passthrough` on the writer, and then upgrade"
+    )]
+    ProxyMode,
 }
 
 impl ConfigErrors {

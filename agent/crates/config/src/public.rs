@@ -17,10 +17,8 @@ pub struct PublicConfig {
     pub ports: Vec<u16>,
     /// The site's names, whose DNS records are checked.
     pub names: Vec<String>,
-    /// The web server whose ports 80 and 443 the agent has taken.
+    /// The site's web server, whose ports are among those of `passthrough`.
     pub server: Option<WebServerConfig>,
-    /// The web server that keeps its ports, with `passthrough`. `server` is `None` then.
-    pub front: Option<WebServerConfig>,
     /// The ports whose connections reach their program unread, from the client's own address.
     pub passthrough: Vec<u16>,
     /// Those of `passthrough` that carry HTTP or HTTPS.
@@ -33,7 +31,7 @@ pub struct PublicConfig {
     pub limited: Vec<u16>,
 }
 
-/// A web server on the host that listens on loopback in place of ports 80 and 443.
+/// A web server on the host.
 #[derive(Debug, Clone, PartialEq)]
 pub struct WebServerConfig {
     /// Its product.
@@ -42,13 +40,9 @@ pub struct WebServerConfig {
     pub unit: String,
     /// Its main configuration file.
     pub configuration: PathBuf,
-    /// Where its sites of port 80 listen now, if it has any.
-    pub http_port: Option<u16>,
-    /// Where its sites of port 443 listen now, if it has any.
-    pub https_port: Option<u16>,
 }
 
-/// The web servers whose configuration the agent can change.
+/// The web servers whose configuration the agent can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum WebServerKind {
@@ -58,7 +52,7 @@ pub enum WebServerKind {
     Apache,
     /// Caddy, with a Caddyfile.
     Caddy,
-    /// HAProxy, which works only with passthrough.
+    /// HAProxy.
     Haproxy,
 }
 
@@ -74,23 +68,9 @@ pub struct ForwardedPort {
 }
 
 impl PublicConfig {
-    /// Whether the cluster was set up with `--public=passthrough`.
+    /// Whether the cluster was set up with `--public`.
     pub fn is_passthrough(&self) -> bool {
         !self.passthrough.is_empty()
-    }
-
-    /// The site's web server, in either mode.
-    pub fn web_server(&self) -> Option<&WebServerConfig> {
-        self.server.as_ref().or(self.front.as_ref())
-    }
-
-    /// The flag with which `configure` keeps the cluster's mode.
-    pub fn flag(&self) -> &'static str {
-        if self.is_passthrough() {
-            "--public=passthrough"
-        } else {
-            "--public=proxy"
-        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The certificates of a web server whose ports the proxy has taken. The program that renewed them keeps doing so.
+//! The certificates of the site's web server. The agent presents them with the maintenance page, and reports their expiry.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ impl Adopted {
     /// `chain` and `key` are PEM, and may hold other sections too. `file` names the certificate in reports.
     ///
     /// # Errors
-    /// Why the proxy cannot present it.
+    /// Why the agent cannot present it.
     pub fn new(
         file: PathBuf,
         names: Vec<String>,

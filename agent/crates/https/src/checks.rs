@@ -105,15 +105,15 @@ fn explain(address: SocketAddr, error: &io::Error, host: &HostChecks) -> String 
     }
 }
 
-/// How to move a program behind the proxy.
+/// What to do about a program that has one of the ports.
 fn advise(program: &str) -> &'static str {
     match program {
         "nginx" | "openresty" | "apache2" | "httpd" => {
-            "`sudo basic-agent configure --public=proxy` moves it behind the proxy on every node. If the agent is no service, give it an address such as 127.0.0.1:8080, and make [app] url match"
+            "Obtain its certificate with certbot instead, and run `sudo basic-agent configure --public` on the writer. If the agent is no service, give it an address such as 127.0.0.1:8080, and make [app] url match"
         }
         "caddy" => "Caddy orders its own certificates, so add the name to its Caddyfile instead",
         "docker-proxy" => {
-            "If that container has no certificates of its own, `sudo basic-agent configure --public=proxy` moves it behind the proxy on every node"
+            "If that container has no certificates of its own, publish its port on an address such as 127.0.0.1:8080, and make [app] url match"
         }
         _ => "Give it an address such as 127.0.0.1:8080, and make [app] url match",
     }

@@ -5,7 +5,7 @@
 //! (`resolver`). When one is due (`schedule`), the nodes agree on who orders it (`duty`), and that node talks to the
 //! authority (`order`, `transport`), which may advise another time (`renewal`). Domains come from a node's settings or
 //! from a command (`domains`, after `checks`), and need two ports (`ports`) on every node (`survey`).
-//! `adopted` has the certificates of a web server whose ports the proxy has taken. `report` has the status, findings and metrics, also of certificates from files.
+//! `adopted` has the certificates of the site's web server. `report` has the status, findings and metrics, also of certificates from files.
 //!
 //! The HTTP handlers are not here: the `api` crate calls into this one.
 

@@ -1,14 +1,13 @@
 //! The ports for HTTP and HTTPS. Configured ones are always open, and 80 and 443 while the node has a domain.
 //!
-//! One of `[public] ports` that is taken does not stop the agent, because the web server may be about to give it up.
+//! One of `[public] ports` that is taken does not stop the agent, because its container may be about to give it up.
 
-use std::fmt;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Weak};
 
-use basic_agent_config::{HttpsConfig, PublicConfig, WebServerKind};
+use basic_agent_config::{HttpsConfig, PublicConfig};
 use basic_agent_control::os::addresses;
-use basic_balancer::{EndpointId, Https, Ports, Site};
+use basic_balancer::{Https, Ports, Site};
 use parking_lot::Mutex;
 
 use crate::duty::Acme;
@@ -23,22 +22,7 @@ pub struct PublicPorts {
     pub(crate) is_witness: bool,
     /// Those of `[public] ports`.
     site: Vec<SocketAddr>,
-    /// Set if requests go to a web server's own listeners for HTTP and HTTPS.
-    web_server: Option<WebServer>,
     state: Mutex<State>,
-}
-
-#[derive(Clone)]
-struct WebServer {
-    has_tls: bool,
-    /// The node that runs certbot.
-    writer: Arc<dyn Fn() -> Option<EndpointId> + Send + Sync>,
-}
-
-impl fmt::Debug for WebServer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WebServer").finish_non_exhaustive()
-    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -81,18 +65,13 @@ impl PublicPorts {
             ports,
             is_witness,
             site: Vec::new(),
-            web_server: None,
             state: Mutex::default(),
         })
     }
 
-    /// Adds the site's own ports. `writer` names the node to which unknown ACME challenges go.
+    /// Adds the site's own ports.
     #[must_use]
-    pub fn with_site(
-        mut self,
-        public: &PublicConfig,
-        writer: Arc<dyn Fn() -> Option<EndpointId> + Send + Sync>,
-    ) -> Self {
+    pub fn with_site(mut self, public: &PublicConfig) -> Self {
         let main = self.ports.main();
         let of_site = |port: u16| match public_address(main, port) {
             own if own == main => own,
@@ -109,13 +88,6 @@ impl PublicPorts {
             known.unwrap_or_else(|| of_site(*port))
         };
         self.site = public.ports.iter().map(address).collect();
-        let server = public.server.as_ref();
-        self.web_server = server
-            .filter(|it| it.kind != WebServerKind::Caddy)
-            .map(|it| WebServer {
-                has_tls: it.https_port.is_some(),
-                writer,
-            });
         self
     }
 
@@ -137,10 +109,7 @@ impl PublicPorts {
     /// Opens or closes the ports. A port that cannot be bound is tried again at the next call.
     pub(crate) fn apply(&self, acme: &Acme, has_domains: bool) {
         let mut state = self.state.lock();
-        let has_https = has_domains
-            || self.http.is_configured
-            || self.https.is_configured
-            || self.web_server.is_some();
+        let has_https = has_domains || self.http.is_configured || self.https.is_configured;
         if std::mem::replace(&mut state.has_https, has_https) != has_https {
             self.ports.set_https(has_https.then(|| Https {
                 tls: acme.resolver.tls(),
@@ -148,7 +117,6 @@ impl PublicPorts {
                 port: self.https.address.port(),
                 site: Arc::new(Certified {
                     acme: acme.this.clone(),
-                    web_server: self.web_server.clone(),
                 }),
             }));
         }
@@ -182,28 +150,11 @@ pub(crate) fn try_bind(address: SocketAddr) -> std::io::Result<()> {
 #[derive(Debug)]
 struct Certified {
     acme: Weak<Acme>,
-    web_server: Option<WebServer>,
 }
 
 impl Site for Certified {
     fn challenge(&self, token: &str) -> Option<String> {
         self.acme.upgrade()?.challenge(token)
-    }
-
-    fn has_entrances(&self) -> bool {
-        self.web_server.is_some()
-    }
-
-    fn serves_tls(&self, host: &str) -> bool {
-        self.web_server.as_ref().is_some_and(|it| it.has_tls)
-            && !self
-                .acme
-                .upgrade()
-                .is_some_and(|it| it.resolver.is_only_own(host))
-    }
-
-    fn challenged(&self) -> Option<EndpointId> {
-        (self.web_server.as_ref()?.writer)()
     }
 
     fn has_certificate(&self, host: &str) -> bool {

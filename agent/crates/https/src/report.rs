@@ -194,12 +194,17 @@ impl Monitored for Certificates {
                 .flat_map(|it| it.closed_for_site());
             findings.extend(closed.map(|(port, cause)| {
                 let node = &self.node;
-                Finding::error(Kind::PortTaken, format!("the proxy on {node} cannot serve the site's port {port}"))
-                    .about(node)
-                    .subject(format!("port {port}"))
-                    .cause(cause)
-                    .evidence(format!("`sudo ss -ltnp 'sport = :{port}'` on that host names the program that has it"))
-                    .next("if that is the web server, run `sudo basic-agent configure --public=proxy` on the writer; otherwise stop it. The agent keeps trying")
+                Finding::error(
+                    Kind::PortTaken,
+                    format!("the proxy on {node} cannot serve the site's port {port}"),
+                )
+                .about(node)
+                .subject(format!("port {port}"))
+                .cause(cause)
+                .evidence(format!(
+                    "`sudo ss -ltnp 'sport = :{port}'` on that host names the program that has it"
+                ))
+                .next("stop that program. The agent keeps trying")
             }));
         }
         findings

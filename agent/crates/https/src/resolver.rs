@@ -81,11 +81,6 @@ impl Resolver {
         Some(self.served.load().get(domain)?.validity)
     }
 
-    /// Whether the proxy has a certificate for `host` that the web server has not.
-    pub(crate) fn is_only_own(&self, host: &str) -> bool {
-        self.served.load().contains_key(host) && adopted::find(&self.adopted.load(), host).is_none()
-    }
-
     pub(crate) fn has_own(&self) -> bool {
         self.own.is_some()
     }

@@ -17,7 +17,6 @@
 //! - [`hold`]: holds responses until their files and SQLite commits are replicated.
 //! - [`voting`]: members, streams and the file for the writer record.
 //! - [`writer`]: the writer of any topology, and the gate of an app that runs only there.
-//! - `static_files`: what the proxy still serves without a writer.
 //! - `packet_loss`: notices that this host's links lose packets.
 //! - `attendance`: reports another node's agent that does not come back.
 //! - [`isolation`]: keeps a starting node from serving a database that may be empty or stale.
@@ -67,7 +66,6 @@ pub mod restores;
 pub mod routing;
 mod servers;
 pub mod settings;
-pub mod static_files;
 mod stores;
 pub mod targets;
 pub mod tasks;

@@ -256,15 +256,6 @@ pub async fn app(config: &Config) -> Result<Target, RunError> {
     })
 }
 
-/// Like [`app`], with the listeners of a web server whose ports the proxy has taken.
-///
-/// # Errors
-/// As for [`app`].
-pub async fn site(settings: &basic_agent_config::Settings) -> Result<Target, RunError> {
-    let app = app(settings).await?;
-    Ok(crate::upstream::entrances::target(app, settings)?)
-}
-
 /// A server of this host that speaks TLS. Its certificate is not verified.
 ///
 /// # Errors

@@ -44,18 +44,17 @@ def settings_missing(scene: Scene) -> Injection:
 @contextmanager
 def hangs_behind_cache(scene: Scene) -> Iterator[None]:
     """nginx keeps serving the front page and the health check."""
-    with on_each(scene.writers, _cached_pages, scene), on_each(scene.writers, hung, "app"):
+    with on_each(scene.writers, _cached_pages), on_each(scene.writers, hung, "app"):
         yield
 
 
 @contextmanager
-def _cached_pages(host: SiteHost, scene: Scene) -> Iterator[None]:
-    # The agent has moved nginx. Its proxy could pass these requests to another host.
-    port = 80 if host is scene.twin else 9480
+def _cached_pages(host: SiteHost) -> Iterator[None]:
+    # A request on loopback reaches this host's own nginx.
     try:
         with flag(host, "page-cache"):
             for path in ("/", "/health"):
-                host.request(path, port=port).expect(200)
+                host.request(path, port=80).expect(200)
             assert host.sh(f"find {PAGE_CACHE} -type f"), "nginx has cached nothing"
             yield
     finally:

@@ -93,7 +93,7 @@ def _form_cluster(hosts: list[SiteHost], run_on: str, values: Mapping[str, objec
         host.start(detect(host, "join -", settings(values)), token(first)).expect()
 
     parallel(install_agent, hosts)
-    flags = f"--public=proxy --run-on {run_on} {settings({**NO_DNS, **values})}"
+    flags = f"--public --run-on {run_on} {settings({**NO_DNS, **values})}"
     first.start(detect(first, "init", f"--app http://127.0.0.1:{order_shop.PORT} {flags}")).expect()
     parallel(join, others)
     cluster = Members([*hosts])

@@ -392,7 +392,7 @@ impl Monitored for Fingerprints {
             } else if self.parts.site.is_configuration(&files[0]) {
                 (
                     "the hosts' web servers have different sites",
-                    "if the agent serves the site's ports, run `sudo basic-agent configure --public` on the writer, or behind the proxy `--public=proxy`, which copies its sites to all hosts; otherwise copy the file, and reload the web server. If it is meant to differ, add its path to [app] dismiss",
+                    "if the agent serves the site's ports, run `sudo basic-agent configure --public` on the writer, which copies its sites to all hosts; otherwise copy the file, and reload the web server. If it is meant to differ, add its path to [app] dismiss",
                 )
             } else {
                 (

@@ -23,7 +23,7 @@ pub(super) struct Clients {
 
 impl Clients {
     /// Connects to this node's proxy, which takes the connection for one of `client`. Nodes with passthrough need that while
-    /// `configure` changes the mode.
+    /// `configure --public` takes `[public] ports` from the proxy.
     pub(super) async fn connect_to_proxy(
         &self,
         client: IpAddr,

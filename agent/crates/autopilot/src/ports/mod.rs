@@ -238,7 +238,7 @@ impl Forwarder {
             () = self.pass_through(&stopping) => {}
         }
         let served = self.parts.supervisor.context.forwarded.count();
-        if self.public.front.is_some() && self.connections() + served > 0 {
+        if self.public.server.is_some() && self.connections() + served > 0 {
             // Without a response, the connections are ended once they are silent.
             self.parts
                 .rpc

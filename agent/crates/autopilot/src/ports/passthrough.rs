@@ -176,7 +176,7 @@ impl Forwarder {
 
     /// Only a web server knows whether a silent connection has a request in progress, so it gets time to end them first.
     pub(super) async fn await_retirement(&self, port: u16) {
-        if self.public.front.is_some() && self.public.web_ports.contains(&port) {
+        if self.public.server.is_some() && self.public.web_ports.contains(&port) {
             sleep(RETIRE_TIME).await;
         }
     }
@@ -185,7 +185,7 @@ impl Forwarder {
     pub(super) async fn retire(&self) {
         let Some(server) = self
             .public
-            .front
+            .server
             .as_ref()
             .filter(|_| self.parts.supervisor.context.forwarded.count() > 0)
         else {

@@ -12,7 +12,7 @@ use basic_agent_control::os::addresses;
 use basic_agent_inspect::fetch::{self, GetError, HttpResponse};
 use basic_agent_observe::logs;
 use basic_agent_wiring::settings;
-use basic_balancer::{Entrance, Target};
+use basic_balancer::Target;
 use serde::{Deserialize, Serialize};
 
 /// Some apps load their code on the first request.
@@ -39,8 +39,6 @@ pub(crate) struct Page {
 pub(crate) struct Visitor<'a> {
     settings: &'a Settings,
     target: Target,
-    /// Whether a request for a name is meant for the site with TLS.
-    is_secure: bool,
 }
 
 impl<'a> Visitor<'a> {
@@ -49,7 +47,6 @@ impl<'a> Visitor<'a> {
         Self {
             settings,
             target: app.clone(),
-            is_secure: true,
         }
     }
 
@@ -73,17 +70,12 @@ impl<'a> Visitor<'a> {
             .find(|port| settings.public.web_ports.contains(port))?;
         let own = addresses::outward(settings.peer.advertised(settings.peer.listen).ip())?;
         let address = SocketAddr::from((own, port));
-        let is_secure = port == 443;
-        let target = if is_secure {
+        let target = if port == 443 {
             settings::own_tls(address, settings.public.names.first().map(String::as_str)).ok()?
         } else {
             address.into()
         };
-        Some(Self {
-            settings,
-            target,
-            is_secure,
-        })
+        Some(Self { settings, target })
     }
 
     /// At the site's own port, or else at the proxy's.
@@ -113,11 +105,7 @@ impl<'a> Visitor<'a> {
             (None, Some(port)) => SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into(),
             (None, None) => settings.proxy.listen.into(),
         };
-        Ok(Self {
-            settings,
-            target,
-            is_secure: secure.is_some(),
-        })
+        Ok(Self { settings, target })
     }
 
     /// The health check, the front page with some of what it links to, and the front page of each of the site's names.
@@ -159,8 +147,7 @@ impl<'a> Visitor<'a> {
         let mut target = self.target.clone();
         if let Some(name) = name {
             headers.remove("host");
-            let entrance = Some(Entrance::Tls(name.into())).filter(|_| self.is_secure);
-            target = entrance.and_then(|it| target.at(&it)).unwrap_or(target);
+            target = target.with_server_name(name);
         }
         let own = self.settings.app.url.host_port().map(ToString::to_string);
         let host = name

@@ -9,7 +9,6 @@ use basic_agent_config::Environment;
 use basic_agent_setup::configure::change::Change;
 use basic_agent_setup::configure::edits::{self, Edit, Operation};
 use basic_agent_setup::configure::local;
-use basic_agent_setup::public::Mode;
 use basic_os::program::Program;
 use clap::Args;
 use tempfile::TempDir;
@@ -17,13 +16,14 @@ use tempfile::TempDir;
 use self::rollout::Rollout;
 use crate::CliError;
 use crate::credentials::CredentialArgs;
+use crate::init::Passthrough;
 use crate::installed::{Installed, failure};
 use crate::output::{Output, shown};
 
 const DRAFT: &str = "basic-agent.toml";
 
 /// Flags of `configure`.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Args)]
 pub(super) struct Configure {
     /// Set a key, such as deploy.update=/usr/local/bin/update or jobs.report.schedule=@daily. May be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
@@ -38,12 +38,11 @@ pub(super) struct Configure {
     #[arg(long, value_name = "KEY")]
     copy: Vec<String>,
     /// Make the site's own addresses work on every node, as `init --detect --public` does, and give all nodes this
-    /// host's sites of the web server. Run it on the writer, also after a change of those sites. With the other mode
-    /// than the cluster's, it moves the cluster to that one.
-    #[arg(value_name = "MODE", value_parser = crate::init::public_mode())]
+    /// host's sites of the web server. Run it on the writer, also after a change of those sites.
+    #[arg(value_name = "MODE", value_parser = Passthrough::parse)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "passthrough")]
     #[arg(long, conflicts_with_all = ["set", "add", "unset", "copy", "local"])]
-    public: Option<Mode>,
+    public: Option<Passthrough>,
     /// Turn the mirror on, and give all hosts this host's code and settings. Run it on the host whose files are right.
     #[arg(long, conflicts_with_all = ["set", "add", "unset", "copy", "local", "public"])]
     mirror: bool,
@@ -63,15 +62,6 @@ pub(super) struct Configure {
 }
 
 impl Configure {
-    /// `configure --public=proxy`, for another command that needs ports 80 and 443.
-    pub(super) fn public(credentials: CredentialArgs) -> Self {
-        Self {
-            public: Some(Mode::Proxy),
-            credentials,
-            ..Self::default()
-        }
-    }
-
     pub(super) fn execute(
         self,
         environment: &Environment,
@@ -94,8 +84,8 @@ impl Configure {
         if let Some(given) = &self.add_database {
             return self.add_server(given, environment, output);
         }
-        if let Some(mode) = self.public {
-            return self.make_public(mode, environment, output);
+        if self.public.is_some() {
+            return self.make_public(environment, output);
         }
         if self
             .flags()
@@ -116,12 +106,7 @@ impl Configure {
         outcome
     }
 
-    fn make_public(
-        &self,
-        mode: Mode,
-        environment: &Environment,
-        output: &mut Output,
-    ) -> Result<(), CliError> {
+    fn make_public(&self, environment: &Environment, output: &mut Output) -> Result<(), CliError> {
         let agent = Installed::open(&self.credentials, environment)?;
         let status = agent.writer()?;
         if let Some(writer) = status.status.report.writer.filter(|_| !status.is_writer) {
@@ -130,22 +115,16 @@ impl Configure {
                 shown(&writer)
             )));
         }
-        let Some(changes) = basic_agent_setup::public::changes(&agent.loaded, mode, output)? else {
+        let Some(changes) = basic_agent_setup::public::changes(&agent.loaded, output)? else {
             output.remark("the settings are unchanged");
             return Ok(());
         };
         let settings = agent.loaded.settings();
-        let has_passthrough = settings.public.is_passthrough();
-        if mode == Mode::Proxy || settings.is_public() && !has_passthrough {
+        if settings.is_public() && !settings.public.is_passthrough() {
             output.remark("note: while a host's ports change hands, requests to that host fail for some seconds");
         }
         for change in changes.certificates.into_iter().chain([changes.addresses]) {
-            let mut rollout =
-                Rollout::plan(&agent, Some(change.for_origin()), Some(change), output)?;
-            // A proxy serves the connections that others pass through, but an unchanged web server cannot serve a proxy.
-            if has_passthrough && mode == Mode::Proxy {
-                rollout.let_first_node_lead();
-            }
+            let rollout = Rollout::plan(&agent, Some(change.for_origin()), Some(change), output)?;
             self.confirm(output)?;
             rollout.run(output)?;
         }

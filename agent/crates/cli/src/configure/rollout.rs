@@ -53,7 +53,6 @@ pub(super) struct Rollout<'a> {
     turn: TurnRequest,
     /// Whether any running node lacks the change.
     has_work: bool,
-    first_leads: bool,
     /// The nodes with data that are down, or that do not apply the changes of other hosts.
     absent: Vec<String>,
     takeover: Cell<Takeover>,
@@ -142,7 +141,6 @@ impl<'a> Rollout<'a> {
             nodes: Vec::new(),
             left_out: Vec::new(),
             has_work: false,
-            first_leads: false,
             absent: Vec::new(),
             takeover: Cell::new(Takeover::None),
             connector,
@@ -202,19 +200,6 @@ impl<'a> Rollout<'a> {
         Ok(this)
     }
 
-    /// For a change with which a node cannot use a writer that lacks it.
-    pub(super) fn let_first_node_lead(&mut self) {
-        let Some(roles) = &self.roles else { return };
-        if let Some(index) = self
-            .nodes
-            .iter()
-            .position(|node| roles.standbys.contains(&node.id))
-        {
-            self.nodes.swap(0, index);
-            self.first_leads = true;
-        }
-    }
-
     /// For a change that adds a database server, which starts only once every node has it. This node must come last.
     pub(super) fn prepare_takeover(&mut self) -> Result<(), CliError> {
         if !self.absent.is_empty() {
@@ -235,13 +220,7 @@ impl<'a> Rollout<'a> {
             .as_ref()
             .map(|roles| roles.writer.clone())
             .filter(|writer| ids.contains(writer));
-        let mut sequence = Sequence::new(
-            Kind::Settings {
-                writer,
-                first_leads: self.first_leads,
-            },
-            ids,
-        );
+        let mut sequence = Sequence::new(Kind::Settings { writer }, ids);
         loop {
             match sequence.advance() {
                 Next::Show(line) => output.remark(shown(&line)),

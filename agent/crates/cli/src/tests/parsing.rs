@@ -35,6 +35,20 @@ fn an_invalid_command_line_exits_with_2() {
 }
 
 #[test]
+fn public_takes_only_passthrough_and_says_what_replaces_the_proxy_mode() {
+    for command in ["setup", "init --detect --service", "configure"] {
+        let parse = |flag| Cli::try_parse_from(format!("basic-agent {command} {flag}").split(' '));
+        parse("--public").unwrap();
+        parse("--public=passthrough").unwrap();
+        let message = parse("--public=proxy").unwrap_err().to_string();
+        assert!(
+            message.contains("has been removed. Use --public"),
+            "{message}"
+        );
+    }
+}
+
+#[test]
 fn doctor_refuses_the_api_flag_and_explains_what_it_uses_instead() {
     let args = ["basic-agent", "doctor", "--api", "http://127.0.0.1:9499"];
     let error = Cli::try_parse_from(args).unwrap_err();

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::reader::Reader;
+use crate::problem::Fault;
 use crate::public::{PublicConfig, WebServerConfig};
 use crate::schema::{app, public as keys};
 
@@ -14,15 +15,11 @@ impl Reader {
         let kind = self.optional(&keys::SERVER);
         let unit = self.optional(&keys::SERVER_UNIT);
         let configuration = self.optional(&keys::SERVER_CONFIGURATION);
-        let http_port = self.optional(&keys::HTTP_PORT);
-        let https_port = self.optional(&keys::HTTPS_PORT);
         let server = match (kind, unit.zip(configuration)) {
             (Some(kind), Some((unit, configuration))) => Some(WebServerConfig {
                 kind,
                 unit: unit.0,
                 configuration,
-                http_port,
-                https_port,
             }),
             (Some(kind), None) => {
                 let expected = "possible without server_unit and server_configuration";
@@ -43,18 +40,13 @@ impl Reader {
                 "a port that [public] ports does not name",
             );
         }
-        if kind == Some(crate::WebServerKind::Haproxy) && passthrough.is_empty() {
-            self.refuse(
-                keys::SERVER.id(),
-                "haproxy".to_owned(),
-                "possible without passthrough",
-            );
+        if server.is_some() && passthrough.is_empty() {
+            self.report(keys::SERVER.id(), Fault::ProxyMode);
         }
         PublicConfig {
             ports,
             names: names.into_iter().map(|it| it.0).collect(),
-            front: server.clone().filter(|_| !passthrough.is_empty()),
-            server: server.filter(|_| passthrough.is_empty()),
+            server,
             passthrough,
             web_ports: self.required(&keys::WEB_PORTS),
             writer_ports: self.required(&keys::WRITER_PORTS),

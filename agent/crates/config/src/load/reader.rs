@@ -8,7 +8,7 @@ use crate::key::{Key, KeyId};
 use crate::layer::{Assignment, Layer};
 use crate::origin::Origin;
 use crate::origins::Effective;
-use crate::problem::Problem;
+use crate::problem::{Fault, Problem};
 use crate::value::{Raw, Setting, ValueError};
 
 /// Gives each key the value of the last source that has one.
@@ -65,6 +65,11 @@ impl Reader {
 
     /// Reports a value that does not fit the others, unless its table already has an invalid one.
     pub(super) fn refuse(&mut self, key: KeyId, value: String, expected: &'static str) {
+        self.report(key, ValueError::Malformed { value, expected }.into());
+    }
+
+    /// Notes a fault of a key that has been read, unless its table has an invalid value.
+    pub(super) fn report(&mut self, key: KeyId, fault: Fault) {
         if self.faulty.iter().any(|faulty| faulty.table == key.table) {
             return;
         }
@@ -72,7 +77,7 @@ impl Reader {
         self.problems.push(Problem {
             origin: given.map_or(Origin::Default, |given| given.origin.clone()),
             subject: Some(key.to_string()),
-            fault: ValueError::Malformed { value, expected }.into(),
+            fault,
         });
     }
 

@@ -13,8 +13,6 @@ pub(super) static KEYS: &[&dyn AnyKey] = &[
     &SERVER,
     &SERVER_UNIT,
     &SERVER_CONFIGURATION,
-    &HTTP_PORT,
-    &HTTPS_PORT,
     &PASSTHROUGH,
     &WEB_PORTS,
     &WRITER_PORTS,
@@ -44,7 +42,7 @@ pub(super) const fn forwarded(table: &'static str) -> Key<Vec<ForwardedPort>> {
 pub(crate) static PORTS: Key<Vec<u16>> = Key::new(
     id("ports"),
     Initial::Default(""),
-    "Ports at which the proxy serves the site on all addresses, such as [80, 443]. `--public=proxy` sets this table.",
+    "Ports at which the proxy serves the site on all addresses, such as [80], for an app without a web server.",
 );
 
 pub(crate) static NAMES: Key<Vec<Domain>> = Key::new(
@@ -56,7 +54,7 @@ pub(crate) static NAMES: Key<Vec<Domain>> = Key::new(
 pub(crate) static SERVER: Key<WebServerKind> = Key::new(
     id("server"),
     Initial::Unset { example: "nginx" },
-    "The site's web server: nginx, apache or caddy, or with passthrough also haproxy.",
+    "The site's web server: nginx, apache, caddy or haproxy. It needs passthrough.",
 );
 
 pub(crate) static SERVER_UNIT: Key<Unit> = Key::new(
@@ -72,22 +70,8 @@ pub(crate) static SERVER_CONFIGURATION: Key<PathBuf> = Key::new(
     Initial::Unset {
         example: "/etc/nginx/nginx.conf",
     },
-    "That server's main configuration file. The proxy serves the certificates that it names.",
+    "That server's main configuration file.",
 );
-
-pub(crate) static HTTP_PORT: Key<u16> = Key::new(
-    id("http_port"),
-    Initial::Unset { example: "9480" },
-    "The loopback port at which that server listens in place of port 80.",
-)
-.within(1, u16::MAX);
-
-pub(crate) static HTTPS_PORT: Key<u16> = Key::new(
-    id("https_port"),
-    Initial::Unset { example: "9443" },
-    "The loopback port at which that server listens in place of port 443.",
-)
-.within(1, u16::MAX);
 
 pub(crate) static PASSTHROUGH: Key<Vec<u16>> = Key::new(
     id("passthrough"),

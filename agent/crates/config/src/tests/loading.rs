@@ -317,7 +317,7 @@ fn every_key_of_the_schema_takes_effect_when_set() {
         command = ['docker-compose']\nengine = '/run/engine.sock'";
     let public = "[app]\nunit = 'shop'\nports = [2222]\nmirror = false\nmirror_paths = ['/opt/fonts']\n\
         [public]\nports = [80, 443]\nnames = ['shop.example.org']\nserver = 'nginx'\nserver_unit = 'nginx'\n\
-        server_configuration = '/etc/nginx/nginx.conf'\nhttp_port = 9480\nhttps_port = 9443\n\
+        server_configuration = '/etc/nginx/nginx.conf'\n\
         passthrough = [8448]\nweb_ports = [8448]\nwriter_ports = [8448]\nipv4_only = [80]\nlimited = [80]";
     let files = [EVERY_KEY, detected, offsite, project, public]
         .map(|file| Given::nothing().file(file).load().unwrap());

@@ -37,6 +37,20 @@ fn an_alert_rule_names_a_kind_a_code_or_a_metric() {
 }
 
 #[test]
+fn a_web_server_behind_the_proxy_is_refused_with_the_command_that_moves_it() {
+    let server = "[public]\nserver = 'nginx'\nserver_unit = 'nginx.service'\n\
+        server_configuration = '/etc/nginx/nginx.conf'\n";
+    let proxied = format!("{server}ports = ['80', '443']\nhttp_port = 9480\nhttps_port = 9443\n");
+    let problems = Given::nothing().file(proxied).problems();
+    assert!(
+        problems[0].contains("`sudo basic-agent configure --public=passthrough`"),
+        "{problems:?}"
+    );
+    let moved = format!("{server}passthrough = ['80', '443']\n");
+    assert!(Given::nothing().file(moved).load().is_ok());
+}
+
+#[test]
 fn an_unknown_key_is_refused_with_a_suggestion() {
     file_is_refused(
         "[node]\nid = \"n1\"\n\n[peer]\nlisten = \"127.0.0.1:1\"\n\nadvertize = \"127.0.0.1:1\"\n",

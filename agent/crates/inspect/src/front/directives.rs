@@ -1,7 +1,6 @@
 //! A configuration as a tree of directives, with the files that it includes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use basic_agent_host::files::PathFacts as _;
@@ -21,10 +20,6 @@ pub struct Directive {
     /// The directives of its block, or of the files that it includes.
     pub block: Vec<Directive>,
     pub file: PathBuf,
-    /// Where each of `words` stands in the file's text. Only nginx's parser sets this.
-    pub(crate) spans: Vec<Range<usize>>,
-    /// Where its block begins, if it has one. Only nginx's parser sets this.
-    pub body: Option<usize>,
 }
 
 /// A configuration with all that it includes.

@@ -108,15 +108,9 @@ fn upstreams(target: &str, groups: &[&Directive]) -> Vec<Address> {
 pub fn parse(text: &str) -> Vec<Directive> {
     let mut tree = Tree::default();
     let mut words = Vec::new();
-    let mut spans = Vec::new();
     let mut word = String::new();
-    let mut start = 0;
-    let mut chars = text.char_indices();
-    while let Some((at, c)) = chars.next() {
-        if word.is_empty() {
-            start = at;
-        }
-        let mut rest = chars.by_ref().map(|(_, c)| c);
+    let mut rest = text.chars();
+    while let Some(c) = rest.next() {
         match c {
             '\\' => word.extend(rest.next()),
             '#' if word.is_empty() => drop(rest.find(|it| *it == '\n')),
@@ -130,20 +124,15 @@ pub fn parse(text: &str) -> Vec<Directive> {
                 }
             }
             // As in `${name}`.
-            '{' if word.ends_with('$') => word.extend(rest.take_while(|it| *it != '}')),
+            '{' if word.ends_with('$') => word.extend(rest.by_ref().take_while(|it| *it != '}')),
             ';' | '{' | '}' | ' ' | '\t' | '\r' | '\n' => {
                 if !word.is_empty() {
                     words.push(take(&mut word));
-                    spans.push(start..at);
                 }
                 if c.is_whitespace() {
                     continue;
                 }
-                let directive = Directive {
-                    spans: spans.drain(..).skip(1).collect(),
-                    body: (c == '{').then_some(at + 1),
-                    ..Directive::new(take(&mut words))
-                };
+                let directive = Directive::new(take(&mut words));
                 match c {
                     ';' => tree.add(directive),
                     '{' => tree.open(directive),

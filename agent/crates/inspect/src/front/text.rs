@@ -1,4 +1,4 @@
-//! The text of a configuration file in any encoding, which can be changed and written back without loss.
+//! The text of a configuration file in any encoding, which can be copied to another host without loss.
 
 use std::fmt;
 use std::io::{self, Read as _};
@@ -74,7 +74,7 @@ impl Text {
     }
 
     /// `change` may add only ASCII.
-    pub fn map(&self, change: impl FnOnce(&str) -> String) -> Self {
+    fn map(&self, change: impl FnOnce(&str) -> String) -> Self {
         Self {
             text: change(&self.text),
             is_bytes: self.is_bytes,
@@ -95,5 +95,16 @@ impl fmt::Debug for Text {
     /// It may be a private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} characters", self.text.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_comment_in_another_encoding_stays_as_it_is() {
+        let bytes = b"# \xc1\xba\xa0\nlisten 80;";
+        assert_eq!(Text::decode(bytes.to_vec()).encode(), bytes);
     }
 }

@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_config::WebServerKind;
 
-use super::rewrite::{is_loopback, split_address};
-use super::server::{HTTP, HTTPS, Moved, WebServer};
+use super::server::{HTTP, HTTPS, WebServer};
 use crate::front::directives::{self, Directive, Read, flatten};
 use crate::front::haproxy;
 use crate::front::text::Text;
@@ -184,11 +183,6 @@ impl Configuration {
             .filter(|it| names.contains(&&*it.name))
     }
 
-    /// The directives that apply to all sites.
-    pub(super) fn common(&self) -> Vec<&Directive> {
-        common(&self.read.directives)
-    }
-
     /// Apache's modules, by their names in `LoadModule`.
     pub fn modules(&self) -> BTreeSet<String> {
         modules(&self.read.directives)
@@ -259,24 +253,17 @@ impl Configuration {
         paths
     }
 
-    /// The sites of a public port, whether or not that has moved.
-    pub fn sites_on(&self, port: u16, moved: Moved) -> impl Iterator<Item = &HostedSite> {
-        let local = if port == HTTP {
-            moved.http
-        } else {
-            moved.https
-        };
-        let is_on = move |it: &&HostedSite| {
-            let ports = &it.site.ports;
-            ports.contains(&port) || ports.contains(&local) || ports.is_empty()
-        };
-        self.sites.iter().filter(is_on)
+    /// The sites of a port. One that names no port has all of the server's.
+    pub fn sites_on(&self, port: u16) -> impl Iterator<Item = &HostedSite> {
+        self.sites.iter().filter(move |hosted| {
+            let ports = &hosted.site.ports;
+            ports.contains(&port) || ports.is_empty()
+        })
     }
 
     /// The sites of both public ports, those with TLS first. One that has both ports comes twice.
-    pub fn public_sites(&self, moved: Moved) -> impl Iterator<Item = &HostedSite> {
-        self.sites_on(HTTPS, moved)
-            .chain(self.sites_on(HTTP, moved))
+    pub fn public_sites(&self) -> impl Iterator<Item = &HostedSite> {
+        self.sites_on(HTTPS).chain(self.sites_on(HTTP))
     }
 
     /// The `listen` directives of ports 80 and 443, each with its port.
@@ -286,22 +273,6 @@ impl Configuration {
             .filter(|(port, _)| [HTTP, HTTPS].contains(port))
             .collect()
     }
-
-    /// A place for a new file whose directives apply to all sites.
-    pub fn drop_in(&self, name: &str) -> Option<PathBuf> {
-        let scope = match self.server.kind {
-            WebServerKind::Nginx => &self.named(&["http"]).next()?.block,
-            _ => &self.read.directives,
-        };
-        let includes = scope.iter().filter(|it| it.name.starts_with("include"));
-        let patterns = includes.map(|it| self.server.root().join(it.word(0)));
-        let open =
-            patterns.filter(|it| matches!(file_name(it), "*" | "*.conf") && !is_of_modules(it));
-        // A directory for sites would do too, but an operator does not expect the file there.
-        let best =
-            open.min_by_key(|it| !it.parent().is_some_and(|it| file_name(it).contains("conf")))?;
-        Some(best.with_file_name(name))
-    }
 }
 
 impl HostedSite {
@@ -310,6 +281,21 @@ impl HostedSite {
         let name = self.site.names.first().cloned();
         name.unwrap_or_else(|| self.file.display().to_string())
     }
+}
+
+/// The host and the port of a `listen` directive. nginx takes a host alone for port 80.
+pub fn split_address(address: &str) -> (&str, Option<u16>) {
+    match address.rsplit_once(':') {
+        _ if address.starts_with("unix:") => (address, None),
+        Some((host, port)) if !port.ends_with(']') => (host, port.parse().ok()),
+        _ => address
+            .parse()
+            .map_or((address, Some(80)), |port| ("", Some(port))),
+    }
+}
+
+pub(super) fn is_loopback(host: &str) -> bool {
+    host.starts_with("127.") || matches!(host, "[::1]" | "localhost")
 }
 
 fn with_blocks(sites: Vec<(&Directive, Site)>) -> Vec<(Option<&Directive>, Site)> {
@@ -329,8 +315,6 @@ fn modules(all: &[Directive]) -> BTreeSet<String> {
     let loads = flatten(all, |_| false)
         .into_iter()
         .filter(|it| it.name == "loadmodule");
-    // The agent's own file loads what it needs.
-    let loads = loads.filter(|it| file_name(&it.file) != super::rewrite::DROP_IN);
     loads.map(|it| it.word(0).to_owned()).collect()
 }
 

@@ -5,15 +5,13 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use basic_agent_config::{Settings, WebServerKind};
+use basic_agent_config::Settings;
 use basic_os::{account, paths};
 use serde::{Deserialize, Serialize};
 
 use super::configuration::{Configuration, HostedSite};
-use super::packaged;
-use super::renewal::{ACME_SH, Renewal};
-use super::rewrite::{self, DROP_IN, certbot};
-use super::server::{Moved, WebServer};
+use super::renewal::{ACME_SH, Renewal, certbot};
+use super::server::WebServer;
 use crate::front::text::Text;
 use crate::ownership::NamedAccess;
 
@@ -24,11 +22,6 @@ const PLACEHOLDER_ROOTS: [&str; 3] = ["/var/www/html", "/usr/share/nginx/html", 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SiteFiles {
     pub server: WebServer,
-    /// Set if the agent has the server's ports. The files have been changed for that.
-    pub moved: Option<Moved>,
-    /// Set if the server gets its ports back from these, for passthrough. The files have been changed for that.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub returned: Option<Moved>,
     pub files: Vec<SiteFile>,
     /// Apache's modules, which its packages install and enable.
     pub modules: BTreeSet<String>,
@@ -49,12 +42,7 @@ pub struct SiteFile {
 }
 
 impl SiteFiles {
-    /// With `moved`, the files are as they will be once the agent has the ports.
-    pub fn gather(
-        configuration: &Configuration,
-        settings: &Settings,
-        moved: Option<Moved>,
-    ) -> io::Result<Self> {
+    pub fn gather(configuration: &Configuration, settings: &Settings) -> io::Result<Self> {
         if let Some(error) = configuration.read.errors.first() {
             return Err(io::Error::other(error.clone()));
         }
@@ -64,32 +52,18 @@ impl SiteFiles {
             configuration
                 .sites
                 .iter()
-                .filter(|it| moved.is_some() || is_passthrough || leads_to_app(it, settings)),
+                .filter(|it| is_passthrough || leads_to_app(it, settings)),
         );
-        let mut texts = BTreeMap::new();
         let copied = if is_passthrough {
             configuration.all_files()
         } else {
             configuration.files()
         };
-        for (path, text) in copied {
-            let is_main = path == server.configuration;
-            let rewritten = moved.filter(|_| !path.ends_with(DROP_IN));
-            let rewritten = rewritten
-                .map(|moved| text.map(|it| rewrite::to_loopback(server.kind, it, is_main, moved)));
-            texts.insert(path.to_owned(), rewritten.unwrap_or_else(|| text.clone()));
-        }
-        for original in configuration
-            .read
-            .files
-            .keys()
-            .filter_map(|path| packaged::original_of(path))
-        {
-            if !texts.contains_key(&original) {
-                texts
-                    .extend(paths::if_present(Text::read(&original))?.map(|text| (original, text)));
-            }
-        }
+        let mut texts = BTreeMap::from_iter(
+            copied
+                .into_iter()
+                .map(|(path, text)| (path.to_owned(), text.clone())),
+        );
         for path in configuration.secrets() {
             // Apache's packages name files that do not exist, for modules that are not loaded.
             let named = |error: io::Error| {
@@ -98,20 +72,10 @@ impl SiteFiles {
             let text = paths::if_present(Text::read(&path)).map_err(named)?;
             texts.extend(text.map(|it| (path, it)));
         }
-        let own = moved.filter(|_| server.kind != WebServerKind::Caddy);
-        texts.extend(
-            own.map(|it| drop_in(configuration, settings, it))
-                .transpose()?,
-        );
         let mut files = Vec::new();
         for (path, text) in texts {
-            let original = if path.ends_with(DROP_IN) {
-                &server.configuration
-            } else {
-                &path
-            };
             files.push(SiteFile {
-                access: NamedAccess::of_file(original).map_err(io::Error::other)?,
+                access: NamedAccess::of_file(&path).map_err(io::Error::other)?,
                 defines_site: sites.iter().any(|it| it.file == path),
                 path,
                 text,
@@ -119,29 +83,12 @@ impl SiteFiles {
         }
         Ok(Self {
             server: server.clone(),
-            moved,
-            returned: None,
             files,
             modules: configuration.modules(),
             roots: roots(&sites, settings),
             stores: stores(settings)?,
             renewal: Renewal::gather(settings)?,
         })
-    }
-
-    /// Takes back the changes with which the server has `moved` to loopback, if it has.
-    pub fn returned_from(mut self, moved: Option<Moved>) -> Self {
-        let Some(moved) = moved else { return self };
-        self.files.retain(|file| !rewrite::is_agents(&file.path));
-        for file in &mut self.files {
-            file.text = file
-                .text
-                .map(|text| rewrite::to_public(self.server.kind, text, moved));
-        }
-        Self {
-            returned: Some(moved),
-            ..self
-        }
     }
 
     /// Reads what [`basic_agent_wiring::choices::Choices`] has.
@@ -169,37 +116,6 @@ pub fn leads_to_app(hosted: &HostedSite, settings: &Settings) -> bool {
 /// Whether a directory holds the certificates of certbot or of Caddy.
 pub(crate) fn is_store(path: &Path) -> bool {
     path == Path::new(certbot::DIRECTORY) || path.ends_with("share/caddy")
-}
-
-fn drop_in(
-    configuration: &Configuration,
-    settings: &Settings,
-    moved: Moved,
-) -> io::Result<(PathBuf, Text)> {
-    let main = configuration.server.configuration.display();
-    let lacks = |what: &str| io::Error::other(format!("{main} {what}"));
-    let path = configuration.drop_in(DROP_IN);
-    let path = path.ok_or_else(|| {
-        lacks("includes no directory, such as conf.d/*.conf, for a file of the agent's")
-    })?;
-    let trusted = &settings.proxy.trusted;
-    let text = if configuration.server.kind == WebServerKind::Nginx {
-        let common = configuration.common();
-        rewrite::nginx::drop_in(moved, trusted, |name| {
-            common.iter().any(|it| it.name == name && it.file != path)
-        })
-    } else {
-        let module = configuration.named(&["loadmodule"]).next();
-        let directory = module.and_then(|it| Path::new(it.word(1)).parent());
-        let directory = directory
-            .ok_or_else(|| lacks("loads no module, so the place of mod_remoteip is unknown"))?;
-        rewrite::apache::drop_in(
-            directory,
-            trusted,
-            configuration.modules().contains("proxy_http_module"),
-        )
-    };
-    Ok((path, text.into()))
 }
 
 fn roots(sites: &[&HostedSite], settings: &Settings) -> BTreeMap<PathBuf, String> {

@@ -9,7 +9,7 @@ use basic_agent_compose::engine::Container;
 use basic_agent_compose::project::Project;
 use basic_agent_config::{AppUrl, RunOn, Settings};
 
-use super::configuration::Configuration;
+use super::configuration::{Configuration, is_loopback, split_address};
 use super::files::leads_to_app;
 use super::server::{HTTP, HTTPS};
 use crate::front::local_address;
@@ -206,10 +206,8 @@ pub fn addresses(
         add(port, front.to_owned(), false, true);
     }
     if let Some(server) = server.filter(|it| it.sites.iter().any(|it| leads_to_app(it, settings))) {
-        let is_public = |host: &str| !super::rewrite::is_loopback(host);
         let listens = server.public_listens().into_iter();
-        let listens =
-            listens.filter(|(_, it)| is_public(super::rewrite::split_address(it.word(0)).0));
+        let listens = listens.filter(|(_, listen)| !is_loopback(split_address(listen.word(0)).0));
         let mut ports = Vec::from_iter(listens.map(|(port, _)| port));
         let of_sites = server.sites.iter().flat_map(|it| &it.site.ports);
         if server.server.kind == basic_agent_config::WebServerKind::Caddy {
@@ -222,15 +220,8 @@ pub fn addresses(
             add(port, front.to_owned(), settings.run_on == RunOn::All, true);
         }
     }
-    // `--public` leaves a port alone whose clients are the web server's.
-    let sites = server.iter().flat_map(|it| &it.sites);
-    let upstreams = Vec::from_iter(sites.flat_map(|it| &it.site.upstreams));
-    let is_behind_server = |listener: &Listener| {
-        let address = Address::Ip(listener.address);
-        settings.public.server.is_some() && upstreams.iter().any(|it| it.overlaps(&address))
-    };
     let outward = listeners.iter().filter(|it| !it.address.ip().is_loopback());
-    for listener in outward.filter(|it| !is_behind_server(it)) {
+    for listener in outward {
         let is_entry = [HTTP, HTTPS].contains(&listener.port()) || listener.target == Some(HTTPS);
         add(
             listener.port(),

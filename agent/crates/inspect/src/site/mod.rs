@@ -1,10 +1,8 @@
 //! The host's web server and the site's addresses, as the set-up and the running agent both see them.
 //!
 //! - [`server`], [`configuration`]: which web server the host has, and what its files say.
-//! - [`rewrite`]: moves that server's ports in the text of its files, and back. No IO.
 //! - [`files`]: the server's files as they travel to another host.
 //! - [`renewal`]: what the programs that renew its certificates need there.
-//! - [`packaged`]: the copies that spare the files of nginx's package an edit.
 //! - [`listeners`]: the other ports, and which of all addresses work only on one host.
 //! - [`firewall`], [`openings`], [`bans`]: who can reach the site.
 //! - [`rules`], [`helper`]: the kernel's part of passthrough, and the process that has the privilege for it.
@@ -19,11 +17,7 @@ pub mod firewall;
 pub mod helper;
 pub mod listeners;
 pub mod openings;
-pub mod packaged;
 pub mod renewal;
-pub mod rewrite;
 pub mod rules;
 pub mod server;
-#[cfg(test)]
-mod tests;
 pub mod watch;

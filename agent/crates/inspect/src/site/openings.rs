@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use basic_agent_config::{Settings, WebServerKind};
+use basic_agent_config::Settings;
 
 use super::configuration::Configuration;
 use super::firewall::{Family, Firewall};
@@ -35,10 +35,6 @@ pub fn of_proxy(
         return None;
     }
     let public = &settings.public;
-    let is_caddy = public
-        .server
-        .as_ref()
-        .is_some_and(|server| server.kind == WebServerKind::Caddy);
     let is_entry = |port: &u16| public.ports.contains(port) || [HTTP, HTTPS].contains(port);
     let limited = settings
         .public_ports()
@@ -53,16 +49,13 @@ pub fn of_proxy(
     let is_open = families
         .iter()
         .any(|family| !firewall.limits(port, *family));
-    let cause = if is_caddy || public.is_passthrough() {
+    let cause = if public.is_passthrough() {
         "without the passwords, the TLS or the rules about addresses that the site's own ports have"
             .to_owned()
     } else if let Some(limited) = limited.filter(|_| is_open) {
         format!("although the firewall limits port {limited}")
     } else {
-        let rule = bypassed_rule(
-            settings,
-            server.filter(|_| public.server.is_none() && is_open)?,
-        )?;
+        let rule = bypassed_rule(settings, server.filter(|_| is_open)?)?;
         format!("without passing `{}` in {}", rule.name, rule.file.display())
     };
     let closing = format!("`sudo basic-agent configure --set proxy.listen=127.0.0.1:{port}`");

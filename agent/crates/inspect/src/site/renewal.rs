@@ -13,13 +13,21 @@ use basic_os::paths;
 use basic_os::process::is_executable;
 use serde::{Deserialize, Serialize};
 
-use super::rewrite::certbot;
 use crate::front::text::Text;
 use crate::ownership::NamedAccess;
 use crate::roots::matching;
 
 /// The name of acme.sh's job, and of its home among the directories. Those of its installed certificates begin with it.
 pub const ACME_SH: &str = "acme-sh";
+
+/// Where certbot keeps its files.
+pub mod certbot {
+    pub const DIRECTORY: &str = "/etc/letsencrypt";
+    /// The file of options in [`DIRECTORY`].
+    pub const OPTIONS: &str = "cli.ini";
+    /// The directory in [`DIRECTORY`] that has the settings of each certificate.
+    pub const RENEWALS: &str = "renewal";
+}
 
 /// It holds credentials.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

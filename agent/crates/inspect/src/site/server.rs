@@ -26,44 +26,10 @@ pub struct WebServer {
     pub configuration: PathBuf,
 }
 
-/// The loopback ports that replace ports 80 and 443.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Moved {
-    pub http: u16,
-    pub https: u16,
-}
-
-impl Moved {
-    pub const USUAL: Self = Self {
-        http: 9480,
-        https: 9443,
-    };
-
-    /// For a server that has its own ports.
-    pub const NOT: Self = Self {
-        http: HTTP,
-        https: HTTPS,
-    };
-
-    /// A port that has no site yet has its usual number, so that a later site moves to the same one on every host.
+impl WebServer {
+    /// The one that the settings name.
     pub fn of(settings: &Settings) -> Option<Self> {
         let server = settings.public.server.as_ref()?;
-        Some(Self {
-            http: server.http_port.unwrap_or(Self::USUAL.http),
-            https: server.https_port.unwrap_or(Self::USUAL.https),
-        })
-    }
-
-    /// Each public port with its local one.
-    pub fn pairs(self) -> [(u16, u16); 2] {
-        [(HTTP, self.http), (HTTPS, self.https)]
-    }
-}
-
-impl WebServer {
-    /// The one that the settings name, in either mode.
-    pub fn of(settings: &Settings) -> Option<Self> {
-        let server = settings.public.web_server()?;
         Some(Self {
             kind: server.kind,
             unit: server.unit.clone(),
@@ -203,8 +169,8 @@ impl WebServer {
     }
 }
 
-/// Like [`front_kind_of`], for the servers whose ports the agent can move.
-pub fn kind_of(process: &Process) -> Option<WebServerKind> {
+/// Like [`front_kind_of`], without HAProxy, whose files the agent reads only with `--public`.
+fn kind_of(process: &Process) -> Option<WebServerKind> {
     front_kind_of(process).filter(|kind| *kind != WebServerKind::Haproxy)
 }
 
@@ -274,7 +240,7 @@ pub const CERTBOT_TIMERS: [&str; 3] = [
 
 /// Whether a unit is the web server's or certbot's, and so no part of the app whose writes are watched.
 pub fn is_infrastructure(unit: &str, settings: &Settings) -> bool {
-    let server = settings.public.web_server();
+    let server = settings.public.server.as_ref();
     CERTBOT_TIMERS.contains(&unit)
         || server.is_some_and(|it| it.kind == WebServerKind::Caddy && it.unit == unit)
 }

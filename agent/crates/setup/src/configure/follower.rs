@@ -226,7 +226,7 @@ fn digests(settings: BTreeMap<Key, String>) -> BTreeMap<String, String> {
             ["services", _, "run_on" | "ports"]
             | [
                 "public",
-                "ports" | "http_port" | "https_port" | "passthrough" | "web_ports" | "writer_ports",
+                "ports" | "passthrough" | "web_ports" | "writer_ports",
             ]
             | [
                 "app",

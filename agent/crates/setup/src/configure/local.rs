@@ -342,13 +342,10 @@ fn site_steps(change: &Change, changed: &[Edit], node: &NewNode) -> Result<SiteS
     Ok(steps)
 }
 
-/// The web server gives its ports up before the agent starts with them, and after a failure gets them back last.
+/// The web server uses its new files before the agent starts, and after a failure gets its previous ones back last.
 fn around(site: SiteSteps, mut entries: Vec<Entry>) -> Vec<Entry> {
     let start = entries.iter().position(|it| it.stage == Stage::Agent);
     let start = start.unwrap_or(entries.len());
-    // Where it gets them back instead, the agent must have been told to stop.
-    let is_returned = matches!(site.reload, Some(Step::Task(Task::ReturnPorts { .. })));
-    let start = entries.len().min(start + usize::from(is_returned));
     entries.splice(start..start, site.reload.map(|it| it.at(Stage::Agent)));
     if !site.visits.is_empty() {
         entries.push(

@@ -176,10 +176,7 @@ pub(super) fn perform(
         Task::AwaitServer { name, is_source } => {
             server_start::wait(settings, name, *is_source, work.began, work.output)
         }
-        Task::ReturnPorts { unit, public } => web_server::restore(host, unit, public),
-        Task::CompareSites { visits } => {
-            crate::public::visits::compare(visits, settings.public.is_passthrough())
-        }
+        Task::CompareSites { visits } => crate::public::visits::compare(visits),
         Task::ReloadWebServer {
             unit,
             local,
@@ -188,6 +185,7 @@ pub(super) fn perform(
         Task::ConfirmStopped(_)
         | Task::Reconfigure { .. }
         | Task::RestoreWebServer { .. }
+        | Task::ReturnPorts { .. }
         | Task::Protect { .. }
         | Task::ManageServer(_)
         | Task::ManageData(_) => Ok(()),
@@ -247,8 +245,8 @@ pub(super) fn revert(
             let released = release_database(service::CONFIG.as_ref(), Some(name));
             Ok(note_failure(released))
         }
-        (Task::RestoreWebServer { unit, public }, _) => {
-            web_server::restore(host, unit, public).map(done)
+        (Task::RestoreWebServer { unit, .. }, _) => {
+            web_server::reload(host, unit, &[], false).map(done)
         }
         (Task::Reconfigure { restarts }, _) => activate(host, *restarts).map(done),
         _ => Ok(Vec::new()),

@@ -7,11 +7,9 @@ use std::time::{Duration, Instant};
 use super::Host as _;
 use super::real::RealHost;
 use crate::error::{Error, Result};
-use crate::public::server::{holders, kind_of, listening};
+use crate::public::server::listening;
 
 const LISTEN_MAX: Duration = Duration::from_secs(20);
-/// An agent that has restarted with its previous settings keeps the ports of the one before until it is ready.
-const RELEASE_MAX: Duration = Duration::from_secs(180);
 /// How long the previous workers may keep a socket that a reload has given up.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
 const CADDY_API_PORT: u16 = 2019;
@@ -52,22 +50,6 @@ pub(super) fn reload(
     Err(Error::Failed(format!(
         "{unit} does not listen on the ports {ports:?} after a reload\n  next: see its error log, and `journalctl -u {unit}`"
     )))
-}
-
-/// Gives the server the `public` ports again, once the agent has released them.
-pub(super) fn restore(host: &mut RealHost<'_, '_>, unit: &str, public: &[u16]) -> Result<()> {
-    let are_free = || {
-        let own = holders(public)
-            .into_iter()
-            .filter(|(_, it)| kind_of(it).is_some());
-        own.count() == listening(public).len()
-    };
-    if !wait(RELEASE_MAX, are_free) {
-        return Err(Error::Failed(format!(
-            "{unit} cannot have the ports {public:?} again, because another program has them"
-        )));
-    }
-    reload(host, unit, public, false)
 }
 
 fn refuses_ipv4(port: u16) -> bool {

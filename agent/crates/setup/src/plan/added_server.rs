@@ -174,7 +174,7 @@ fn request() -> Request {
         file: CONFIG.into(),
         flags: Vec::new(),
         is_service: true,
-        public: None,
+        is_public: false,
         is_confirmed: false,
         checks: true,
         origin: Origin::App,

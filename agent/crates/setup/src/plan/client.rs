@@ -5,7 +5,7 @@ use std::time::Duration;
 use basic_agent_config::{AppUrl, Config};
 use basic_agent_host::facts::observe_secret;
 use basic_agent_wiring::settings;
-use basic_balancer::{Entrance, Target};
+use basic_balancer::Target;
 use http::HeaderMap;
 use http::header::HOST;
 use serde::{Deserialize, Serialize};
@@ -108,7 +108,7 @@ impl Client {
         let host = host.unwrap_or_else(|| self.target.host());
         let headers = self.headers.clone();
         let name = self.host().and_then(|it| it.split(':').next());
-        let named = name.and_then(|it| self.target.at(&Entrance::Tls(it.into())));
+        let named = name.map(|name| self.target.with_server_name(name));
         self.runtime.block_on(fetch::get_with(
             named.as_ref().unwrap_or(&self.target),
             &host,

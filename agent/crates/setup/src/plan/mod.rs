@@ -67,7 +67,7 @@ pub struct Request {
     pub file: PathBuf,
     pub flags: Vec<FlagValue>,
     pub is_service: bool,
-    pub public: Option<crate::public::Mode>,
+    pub is_public: bool,
     pub is_confirmed: bool,
     pub checks: bool,
     pub origin: Origin,

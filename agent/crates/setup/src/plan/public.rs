@@ -18,11 +18,11 @@ use crate::public::{decide, project};
 
 /// With `init --public`, the site's own ports replace the default address of the app.
 pub(crate) fn locate_app(request: &mut Request) -> Result<()> {
-    let (Some(mode), Origin::App) = (request.public, &request.origin) else {
+    if !request.is_public || !matches!(request.origin, Origin::App) {
         return Ok(());
-    };
+    }
     let port = |url: &str| HttpUrl::parse_api(url).map_or(0, |it| it.host_port().port());
-    let mut address = decide::first_address(request.value("app.url").map(port), mode)?;
+    let mut address = decide::first_address(request.value("app.url").map(port))?;
     // A Compose project is found by its published port. With flags that name the app's state, it need not be found.
     let keys = [
         "app.url",
@@ -46,13 +46,13 @@ pub(crate) fn locate_app(request: &mut Request) -> Result<()> {
 /// Returns the node with its final settings.
 pub(crate) fn complete(request: &Request, plan: &mut Plan, mut node: NewNode) -> Result<NewNode> {
     let mut visits = Vec::new();
-    if request.public.is_none() || !matches!(request.origin, Origin::App) {
+    if !request.is_public || !matches!(request.origin, Origin::App) {
         node = check_access(request, plan, node)?;
     }
-    let site = match (&request.origin, request.public) {
-        (Origin::App, Some(mode)) => {
+    let site = match (&request.origin, request.is_public) {
+        (Origin::App, true) => {
             let file = edits::parse(&node.loaded.to_file())?;
-            let decided = decide::decide(&node.settings, &plan.installation, file, mode)?;
+            let decided = decide::decide(&node.settings, &plan.installation, file)?;
             visits = decided.visits;
             for (topic, what, why) in decided.found {
                 if topic == "health" {
@@ -68,7 +68,7 @@ pub(crate) fn complete(request: &Request, plan: &mut Plan, mut node: NewNode) ->
             node = NewNode::of_text(node.file, &decided.settings.to_string())?;
             decided.site.map(|it| (it, Source::Own))
         }
-        (Origin::App, None) => {
+        (Origin::App, false) => {
             if let Some(ports) = decide::left_behind(&node.settings, &plan.listeners) {
                 plan.note(format!(
                     "{ports}: visitors get errors there whenever another host is the writer. Send them to the proxy's port, or give --public to keep those ports working on every node"
@@ -118,14 +118,14 @@ fn followed(
     choices: &Choices,
     settings: &Settings,
 ) -> Result<Option<(SiteFiles, Source)>> {
-    let has_server = settings.public.web_server().is_some();
-    if (has_server || settings.public.is_passthrough()) && !request.is_service {
+    let has_server = settings.public.server.is_some();
+    if settings.public.is_passthrough() && !request.is_service {
         return Err(super::refuse(
             "the cluster has its web server's ports, which takes a change of this host's server",
             "add --service",
         ));
     } else if has_server && choices.site.is_none() && request.recovery().is_some() {
-        plan.note(format!("the backup lacks the web server's files. Give this host's server the sites, and then run `sudo basic-agent configure {}`", settings.public.flag()));
+        plan.note("the backup lacks the web server's files. Give this host's server the sites, and then run `sudo basic-agent configure --public`");
     } else if has_server && choices.site.is_none() {
         return Err(super::refuse(
             "the cluster has not sent its web server's files",

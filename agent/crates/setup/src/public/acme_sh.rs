@@ -10,7 +10,6 @@ use basic_agent_config::Settings;
 use basic_os::atomic::directory_of;
 use toml_edit::Array;
 
-use super::Mode;
 use super::configuration::Configuration;
 use super::decide::Decided;
 use super::install::Source;
@@ -53,12 +52,8 @@ pub(super) fn decide(
     let mut problems = Vec::new();
     for file in matching(&home.join("*/*.conf")) {
         for (key, value) in assignments(&Text::read(&file).map_err(about(&file))?.text) {
-            let has_own_server =
-                key == "Le_Webroot" && value.split(',').any(|mode| matches!(mode, "no" | "alpn"));
             if key.starts_with("Le_Real") && value.starts_with('/') {
                 installed.insert(PathBuf::from(value));
-            } else if has_own_server && decided.mode == Mode::Proxy {
-                problems.push((format!("{} renews a certificate with acme.sh's own server, which needs a port of the proxy", file.display()), "use --public=passthrough, or issue it again with --webroot or --dns"));
             }
         }
     }

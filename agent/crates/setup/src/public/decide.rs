@@ -10,10 +10,9 @@ use toml_edit::{Array, DocumentMut, Value};
 
 use super::configuration::Configuration;
 use super::listeners::{self, Listener, Owner};
-use super::server::{self, HTTP, HTTPS, Moved, WebServer};
+use super::server::{self, HTTP, HTTPS, WebServer};
 use super::site::SiteFiles;
-use super::{Mode, access, passthrough, visits};
-use super::{project, web};
+use super::{access, passthrough, project, visits};
 use crate::configure::edits::{self, Edit};
 use crate::error::{Obstacles, Result};
 use crate::inspect::app::Hidden;
@@ -21,7 +20,7 @@ use crate::inspect::coverage::Inspector;
 use crate::inspect::sockets::Address;
 use crate::node::NewNode;
 
-/// A port that has no usual replacement gets one from here on.
+/// A container's port other than 80 and 443 gets its replacement from here on.
 const LOCAL_PORTS_FIRST: u16 = 9500;
 
 /// The result, and the work in progress.
@@ -31,9 +30,8 @@ pub(crate) struct Decided {
     pub(crate) found: Vec<(&'static str, String, String)>,
     pub(crate) notes: Vec<String>,
     pub(crate) site: Option<SiteFiles>,
-    /// How the site responds now, if the mode changes.
+    /// How the site responds now, if this run introduces passthrough.
     pub(crate) visits: Vec<visits::Visit>,
-    pub(super) mode: Mode,
     /// The units that the agent runs from now on.
     pub(crate) units: Vec<String>,
     pub(super) obstacles: Obstacles,
@@ -56,7 +54,6 @@ pub(crate) fn decide(
     settings: &Settings,
     installation: &Installation,
     file: DocumentMut,
-    mode: Mode,
 ) -> Result<Decided> {
     let mut decided = Decided {
         settings: file,
@@ -64,7 +61,6 @@ pub(crate) fn decide(
         notes: Vec::new(),
         site: None,
         visits: Vec::new(),
-        mode,
         units: Vec::new(),
         obstacles: Obstacles::default(),
         hidden: None,
@@ -82,16 +78,13 @@ pub(crate) fn decide(
         listeners: inspector.listeners(),
         addresses: inspector.addresses(),
     };
-    let changes_mode = settings.public.is_passthrough() != (mode == Mode::Passthrough);
-    match mode {
-        Mode::Passthrough if changes_mode => passthrough::enter(&mut decided, settings)?,
-        Mode::Proxy if changes_mode => passthrough::leave(&mut decided)?,
-        _ => {}
+    let is_first = !settings.public.is_passthrough();
+    if is_first {
+        passthrough::enter(&mut decided, settings)?;
     }
     let server = match WebServer::of(settings) {
         Some(known) => Some(known),
-        None if mode == Mode::Passthrough => WebServer::in_front_of(settings)?,
-        None => WebServer::on_public_ports()?.map(|(server, _)| server),
+        None => WebServer::in_front_of(settings)?,
     };
     let configuration = server.as_ref().map(Configuration::read);
     let is_container = |it: &Listener| it.target.is_some();
@@ -106,28 +99,23 @@ pub(crate) fn decide(
     );
     for listener in present.listeners.iter().filter(|it| !is_container(it)) {
         // The web server's clients are served through that.
-        if mode == Mode::Passthrough && listener.address.ip().is_unspecified()
+        if listener.address.ip().is_unspecified()
             || !upstreams
                 .iter()
                 .any(|it| it.overlaps(&Address::Ip(listener.address)))
         {
             decided.forward_in_place(settings, listener)?;
-        } else {
-            decided.note_direct_clients(settings, listener);
         }
     }
     if let Some(configuration) = &configuration {
         decided.note_other_sites(settings, installation, configuration);
-        match mode {
-            Mode::Proxy => web::decide(&mut decided, &present, configuration)?,
-            Mode::Passthrough => passthrough::decide_server(&mut decided, &present, configuration)?,
-        }
+        passthrough::decide_server(&mut decided, &present, configuration)?;
     }
     decided.check_other_holders(&present, server.as_ref());
     access::decide(&mut decided, &present, configuration.as_ref())?;
     std::mem::take(&mut decided.obstacles).check()?;
     // A later run applies the operator's edits, which are meant to change the responses.
-    if changes_mode || !settings.is_public() {
+    if is_first {
         decided.visits = visits::survey(&decided.planned()?)?;
     }
     if decided.found.is_empty() && !settings.is_public() {
@@ -142,7 +130,7 @@ pub(crate) fn decide(
 /// The address at which `init --public` examines the app, if that is not the `given` one.
 ///
 /// A site with a certificate usually only redirects on port 80, which says nothing about its app.
-pub(crate) fn first_address(given: Option<u16>, mode: super::Mode) -> Result<Option<String>> {
+pub(crate) fn first_address(given: Option<u16>) -> Result<Option<String>> {
     use basic_agent_config::WebServerKind::{Caddy, Haproxy};
     if given.is_some_and(|it| it != HTTP && it != HTTPS) {
         return Ok(None);
@@ -152,23 +140,14 @@ pub(crate) fn first_address(given: Option<u16>, mode: super::Mode) -> Result<Opt
         format!("http://127.0.0.1:{HTTP}"),
         format!("https://127.0.0.1:{HTTPS}"),
     );
-    let found = if mode == super::Mode::Passthrough {
-        WebServer::front_on_public_ports()?
-    } else {
-        WebServer::on_public_ports()?
-    };
-    let Some((server, _)) = found else {
+    let Some((server, _)) = WebServer::front_on_public_ports()? else {
         let first = [(HTTP, plain), (HTTPS, secure)]
             .into_iter()
             .find(|(port, _)| is_open(*port));
         return Ok(first.map(|(_, url)| url).filter(|_| given.is_none()));
     };
     let configuration = Configuration::read(&server);
-    let with_app = |port| {
-        configuration
-            .sites_on(port, Moved::USUAL)
-            .find(|it| it.site.has_app())
-    };
+    let with_app = |port| configuration.sites_on(port).find(|it| it.site.has_app());
     if matches!(server.kind, Caddy | Haproxy) {
         // Caddy runs only on the writer from now on, as a service beside the app. HAProxy has no part of the app.
         let upstream = with_app(HTTPS)
@@ -283,14 +262,12 @@ impl Decided {
 
     /// A loopback port to replace `public`, which nothing has on this host.
     pub(super) fn local_port(&mut self, public: u16) -> u16 {
-        let usual = Moved::USUAL
-            .pairs()
-            .into_iter()
-            .find(|(port, _)| *port == public);
-        let candidates = usual
-            .map(|(_, local)| local)
-            .into_iter()
-            .chain(LOCAL_PORTS_FIRST..u16::MAX);
+        let usual = match public {
+            HTTP => Some(9480),
+            HTTPS => Some(9443),
+            _ => None,
+        };
+        let candidates = usual.into_iter().chain(LOCAL_PORTS_FIRST..u16::MAX);
         let mut free = candidates.filter(|it| !self.local_ports.contains(it));
         let port = free.find(|it| TcpListener::bind((Ipv4Addr::LOCALHOST, *it)).is_ok());
         let port = port.unwrap_or(LOCAL_PORTS_FIRST);
@@ -313,7 +290,7 @@ impl Decided {
         let is_known = settings.forwarded_ports().any(|it| it.port == port.port);
         let is_dismissed = settings.dismiss.contains(&format!("port:{}", port.port));
         // A node's own port works wherever its program runs, but only a diverted one has its responses held.
-        let is_diverted = self.mode == Mode::Passthrough && !port.is_loopback;
+        let is_diverted = !port.is_loopback;
         if owner.runs_on_all(settings) && !is_diverted
             || is_private
             || is_known
@@ -383,22 +360,6 @@ impl Decided {
         }
     }
 
-    /// A port behind the web server that listens on all addresses may have clients of its own too.
-    fn note_direct_clients(&mut self, settings: &Settings, listener: &Listener) {
-        let (owner, port) = (&listener.owner, listener.port());
-        let note = format!(
-            "port {port} of {owner} is not forwarded, because the web server passes requests to it. If clients also connect to it directly, run `sudo basic-agent configure --add {}.ports={port}`",
-            owner.table().join(".")
-        );
-        if listener.address.ip().is_unspecified()
-            && !owner.runs_on_all(settings)
-            && settings.forwarded_ports().all(|it| it.port != port)
-            && !self.notes.contains(&note)
-        {
-            self.notes.push(note);
-        }
-    }
-
     /// A program that is neither a known web server nor the app may be the site's entry all the same.
     fn check_other_holders(&mut self, present: &Present<'_>, server: Option<&WebServer>) {
         for (port, process) in
@@ -412,7 +373,7 @@ impl Decided {
             if !is_known {
                 self.obstacles.extend(vec![crate::Refusal::new(
                     format!("{process} has port {port}, and the agent cannot move it to every node"),
-                    format!("for HAProxy, use --public=passthrough. Otherwise put nginx, Apache or Caddy in its place, or point it to the agent's proxy on every host and leave out --public. If it has nothing to do with the site, add port:{port} to [app] dismiss"),
+                    format!("put nginx, Apache, Caddy or HAProxy in its place, or point it to the agent's proxy on every host and leave out --public. If it has nothing to do with the site, add port:{port} to [app] dismiss"),
                 )]);
             }
         }

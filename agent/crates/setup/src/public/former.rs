@@ -2,14 +2,13 @@
 
 use toml_edit::{Array, DocumentMut, Item, Value};
 
-use super::Mode;
 use super::server::{HTTP, HTTPS};
 use super::web::{CADDY_SERVICE, CERTBOT_SERVICE};
 use crate::configure::edits::{self, Edit};
 use crate::error::Result;
 
-/// Removes what `--public` has decided, so that it can be decided anew. Returns its mode, if there was any such thing.
-pub(crate) fn forget(settings: &mut DocumentMut) -> Result<Option<Mode>> {
+/// Removes what `--public` has decided, so that it can be decided anew. Returns whether there was any such thing.
+pub(crate) fn forget(settings: &mut DocumentMut) -> Result<bool> {
     let public = settings.remove("public").unwrap_or_default();
     // Each pair has a public port, and the one on loopback that has replaced it.
     let mut moved = Vec::new();
@@ -17,6 +16,7 @@ pub(crate) fn forget(settings: &mut DocumentMut) -> Result<Option<Mode>> {
         .get("passthrough")
         .and_then(Item::as_array)
         .is_some_and(|ports| !ports.is_empty());
+    // Releases up to 0.2.0 could move a web server to loopback, and their `uninstall` has kept these keys.
     for (key, port) in [("http_port", HTTP), ("https_port", HTTPS)] {
         moved.extend(
             public
@@ -77,12 +77,7 @@ pub(crate) fn forget(settings: &mut DocumentMut) -> Result<Option<Mode>> {
             &[Edit::set(key, names.clone().decorated("", "").to_string())],
         )?;
     }
-    let had_proxy = !moved.is_empty() || proxied.is_some();
-    Ok(if is_passthrough {
-        Some(Mode::Passthrough)
-    } else {
-        had_proxy.then_some(Mode::Proxy)
-    })
+    Ok(is_passthrough || !moved.is_empty() || proxied.is_some())
 }
 
 fn number(value: &Value) -> Option<u16> {
@@ -100,7 +95,7 @@ mod tests {
 
     fn forgotten(text: &str) -> (bool, Vec<String>) {
         let mut settings = edits::parse(text).unwrap();
-        let was_public = forget(&mut settings).unwrap().is_some();
+        let was_public = forget(&mut settings).unwrap();
         let keys = edits::flatten(&settings).into_iter();
         let line = |(key, value): (Vec<String>, String)| {
             format!("{}={}", key.join("."), value.replace([' ', '"'], ""))

@@ -1,4 +1,4 @@
-//! Plans the steps that give this host a web server's files, and those that give the server its ports back.
+//! Plans the steps that give this host a web server's files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -6,12 +6,9 @@ use std::path::{Path, PathBuf};
 use basic_agent_config::{Settings, WebServerKind};
 use basic_agent_wiring::ownership::NamedAccess;
 use basic_os::atomic::directory_of;
-use basic_os::process::is_executable;
-use basic_os::program::Program;
 
 use super::configuration::Configuration;
-use super::rewrite::{self, certbot};
-use super::server::{self, HTTP, HTTPS, Moved, WebServer};
+use super::server::{self, HTTP, HTTPS, WebServer};
 use super::site::{SiteFile, SiteFiles};
 use crate::apply::copies::Copies;
 use crate::apply::facts::Facts;
@@ -20,7 +17,7 @@ use crate::host::real::RealHost;
 use crate::host::{Access, Host, Kind};
 use crate::inspect::front::text::Text;
 use crate::inspect::names::{self, file_name};
-use crate::steps::{EditSite, FileEdit, ReturnPorts, Step, Task};
+use crate::steps::{EditSite, FileEdit, Step, Task};
 
 /// In the server's directory. It keeps the files that this host had in place of the cluster's.
 const KEPT: &str = "before-basic-agent";
@@ -28,7 +25,7 @@ const KEPT: &str = "before-basic-agent";
 /// Whose files they are.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Source {
-    /// This host's, with the changes for the ports.
+    /// This host's.
     Own,
     /// Those of the cluster that this host joins or recovers. With `lacks_code`, a deployment is yet to install the app.
     Joining { lacks_code: bool },
@@ -69,7 +66,7 @@ pub(crate) fn plan(site: &SiteFiles, source: Source, settings: &Settings) -> Res
         copies: Copies::default(),
         site,
         source,
-        is_whole: site.moved.is_some() || settings.public.is_passthrough(),
+        is_whole: settings.public.is_passthrough(),
         edit: checked_edit(server, source),
         notes: Vec::new(),
     };
@@ -110,14 +107,7 @@ pub(crate) fn plan(site: &SiteFiles, source: Source, settings: &Settings) -> Res
     if planner.is_whole {
         planner.disable_other_sites(&own)?;
     }
-    if let Some(moved) = site.returned {
-        planner.forget_proxy(&own, moved)?;
-    }
-    if let Some(moved) = site.moved {
-        planner.tell_certbot(moved)?;
-    }
-    planner.note_packaged_files();
-    let mut steps = planner.finish(settings)?;
+    let mut steps = planner.finish(settings);
     steps.early.extend(super::acme_sh::steps(settings, source));
     Ok(steps)
 }
@@ -138,7 +128,7 @@ fn checked_edit(server: &WebServer, source: Source) -> EditSite {
 }
 
 impl Planner<'_> {
-    /// A host that has the site keeps its files, unless the agent has the server's ports.
+    /// A host that has the site keeps its files, unless the cluster has passthrough.
     fn compare(&mut self) -> Result<()> {
         for file in self.site.files.iter().filter(|it| it.defines_site) {
             if self
@@ -217,36 +207,6 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Names the edited files that dpkg would ask about in an upgrade.
-    fn note_packaged_files(&mut self) {
-        if self.site.moved.is_none() || self.edit.is_empty() || !is_executable("dpkg-query") {
-            return;
-        }
-        let listed = match Program::new("dpkg-query")
-            .args(["--show", "--showformat=${Conffiles}\n"])
-            .run()
-        {
-            Ok(listed) => listed,
-            Err(error) => {
-                return self.notes.push(format!(
-                    "it is unknown which of the web server's files belong to a package: {error}"
-                ));
-            }
-        };
-        let packaged = listed
-            .lines()
-            .filter_map(|line| line.split_whitespace().next());
-        let edited = Vec::from_iter(packaged.filter(|path| {
-            self.edit
-                .files
-                .iter()
-                .any(|file| file.path == Path::new(path))
-        }));
-        if !edited.is_empty() {
-            self.notes.push(format!("these files of packages change: {}. If a new version changes one too, unattended upgrades hold that package back; upgrade it with `apt-get -o Dpkg::Options::=--force-confold upgrade` then. --public=passthrough edits no file", edited.join(", ")));
-        }
-    }
-
     fn install(&mut self, file: &SiteFile) -> Result<()> {
         let path = &file.path;
         let own = self.read(path)?;
@@ -268,18 +228,7 @@ impl Planner<'_> {
                 if !self.is_whole {
                     return Ok(());
                 }
-                let server = &self.site.server;
-                let moved = own.map(|text| match (self.site.moved, self.site.returned) {
-                    (Some(moved), _) => rewrite::to_loopback(
-                        server.kind,
-                        text,
-                        *path == server.configuration,
-                        moved,
-                    ),
-                    (None, Some(moved)) => rewrite::to_public(server.kind, text, moved),
-                    (None, None) => text.to_owned(),
-                });
-                if moved != file.text && self.source != Source::Own && !rewrite::is_agents(path) {
+                if self.source != Source::Own {
                     // It may be a key that only its directory has protected.
                     self.write(&self.kept(path), own, Access::PRIVATE)?;
                 }
@@ -310,72 +259,15 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// The other hosts get the file with the certificates.
-    fn tell_certbot(&mut self, moved: Moved) -> Result<()> {
-        let directory = Path::new(certbot::DIRECTORY);
-        if self.source != Source::Own || !self.site.stores.contains_key(directory) {
-            return Ok(());
-        }
-        let path = directory.join(certbot::OPTIONS);
-        let (own, access) = self
-            .read(&path)?
-            .unwrap_or((Text::default(), Access::PUBLIC));
-        let text = own.map(|it| certbot::to_loopback(it, moved));
-        if text == own {
-            return Ok(());
-        }
-        self.write(&path, text, access)
-    }
-
-    /// Removes the agent's own file, and what certbot was told about the ports on loopback.
-    fn forget_proxy(&mut self, own: &Configuration, moved: Moved) -> Result<()> {
-        for path in own
-            .read
-            .files
-            .keys()
-            .filter(|path| rewrite::is_agents(path))
-        {
-            let before = self.read(path)?;
-            self.edit.files.push(FileEdit {
-                path: path.clone(),
-                before,
-                after: None,
-                is_removed: true,
-                created: self.facts.missing(directory_of(path)),
-            });
-        }
-        // The other hosts get certbot's files with the certificates.
-        for path in certbot_files()
-            .iter()
-            .filter(|_| self.source == Source::Own)
-            .collect::<Vec<_>>()
-        {
-            if let Some((before, access)) = self.read(path)? {
-                let text = before.map(|text| certbot::to_public(text, moved));
-                if text != before {
-                    self.write(path, text, access)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn finish(self, settings: &Settings) -> Result<SiteSteps> {
+    fn finish(self, settings: &Settings) -> SiteSteps {
         let server = &self.site.server;
         let mut steps = SiteSteps {
             notes: self.notes,
             early: self.copies.steps().collect(),
             ..SiteSteps::default()
         };
-        let moved = settings.public.server.iter();
-        let mut local =
-            Vec::from_iter(moved.flat_map(|it| it.http_port.into_iter().chain(it.https_port)));
-        let own = settings
-            .public
-            .web_ports
-            .iter()
-            .filter(|port| [HTTP, HTTPS].contains(port));
-        local.extend(own);
+        let mut local = settings.public.web_ports.clone();
+        local.retain(|port| [HTTP, HTTPS].contains(port));
         let is_open = |port: &u16| !server::listening(&[*port]).is_empty();
         let is_managed = settings.units().contains(&server.unit.as_str());
         // The operator may have edited this host's own files, and expects them to take effect as on the other hosts.
@@ -388,35 +280,24 @@ impl Planner<'_> {
             if self.is_whole && matches!(self.source, Source::Joining { .. }) {
                 steps.early.push(Step::EditSite(self.edit));
             }
-            return Ok(steps);
+            return steps;
         }
-        let holders = server::holders(&[HTTP, HTTPS]).into_iter();
-        let held =
-            holders.filter(|(_, it)| server::kind_of(it).is_some() && self.site.moved.is_some());
-        let public = Vec::from_iter(BTreeSet::from_iter(held.map(|(port, _)| port)));
         let unit = server.unit.clone();
         steps.early.extend([
             Step::Task(Task::RestoreWebServer {
                 unit: unit.clone(),
-                public,
+                public: Vec::new(),
             }),
             Step::EditSite(self.edit),
         ]);
         // The agent starts the app's own unit anew.
         let is_app = settings.process.unit.as_ref() == Some(&unit);
-        let task = match self.site.returned {
-            Some(_) => (!is_managed).then_some(Task::ReturnPorts {
-                unit,
-                public: local,
-            }),
-            None => (!is_app).then_some(Task::ReloadWebServer {
-                unit,
-                local,
-                is_managed,
-            }),
-        };
-        steps.reload = task.map(Step::Task);
-        Ok(steps)
+        steps.reload = (!is_app).then_some(Step::Task(Task::ReloadWebServer {
+            unit,
+            local,
+            is_managed,
+        }));
+        steps
     }
 
     fn read(&mut self, path: &Path) -> Result<Option<(Text, Access)>> {
@@ -446,7 +327,6 @@ impl Planner<'_> {
         let edit = FileEdit {
             before: self.read(&path)?,
             after: Some((text, access)),
-            is_removed: false,
             created: self.facts.missing(directory_of(&path)),
             path,
         };
@@ -466,15 +346,12 @@ impl Planner<'_> {
 
 /// Refuses a port that the agent or the web server is to have, if another program has it.
 pub(crate) fn check_ports(settings: &Settings) -> Result<()> {
-    let server = settings.public.web_server();
-    let local = server
-        .into_iter()
-        .flat_map(|it| it.http_port.into_iter().chain(it.https_port));
+    let server = settings.public.server.as_ref();
     let forwarded = settings
         .forwarded_ports()
         .flat_map(|it| it.local.into_iter().chain([it.port]));
     let ports = Vec::from_iter(
-        local.chain(forwarded).chain(settings.public_ports()).chain(
+        forwarded.chain(settings.public_ports()).chain(
             settings
                 .public
                 .is_passthrough()
@@ -507,56 +384,4 @@ pub(crate) fn check_ports(settings: &Settings) -> Result<()> {
     } else {
         Err(Error::from_refusals(refusals))
     }
-}
-
-/// For `uninstall`. `None` unless the agent has a web server's ports.
-pub(crate) fn return_ports(settings: &Settings) -> Result<Option<ReturnPorts>> {
-    let Some((server, moved)) = WebServer::of(settings).zip(Moved::of(settings)) else {
-        return Ok(None);
-    };
-    // The server may have been removed from this host.
-    if !server.configuration.exists() {
-        return Ok(None);
-    }
-    let configuration = Configuration::read(&server);
-    if let Some(error) = configuration.read.errors.first() {
-        return Err(refuse(
-            error.clone(),
-            "correct that, and repeat the command",
-        ));
-    }
-    let mut files = BTreeSet::new();
-    // A site that is disabled now may be enabled again.
-    let available = crate::inspect::roots::entries(&server.root().join("sites-available"));
-    for path in configuration
-        .read
-        .files
-        .keys()
-        .chain(&available)
-        .filter(|it| it.is_file())
-    {
-        files.insert(path.canonicalize().map_err(about(path))?);
-    }
-    let of_certbot = if server.kind == WebServerKind::Caddy {
-        Vec::new()
-    } else {
-        certbot_files()
-    };
-    Ok(Some(ReturnPorts {
-        server,
-        moved,
-        files: Vec::from_iter(files),
-        of_certbot,
-    }))
-}
-
-/// The files in which certbot may have the server's ports.
-fn certbot_files() -> Vec<PathBuf> {
-    let directory = Path::new(certbot::DIRECTORY);
-    let renewals = crate::inspect::roots::entries(&directory.join(certbot::RENEWALS));
-    renewals
-        .into_iter()
-        .chain([directory.join(certbot::OPTIONS)])
-        .filter(|path| path.is_file())
-        .collect()
 }

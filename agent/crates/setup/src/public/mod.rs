@@ -1,19 +1,13 @@
 //! `--public`: keeps the addresses at which clients reached the first host working on every node.
 //!
-//! With `passthrough`, every program keeps its files and its ports, and the kernel diverts the visitors to the agent. A
-//! container's port still moves to loopback. In the other mode:
-//!
-//! | On the host | Becomes |
-//! |---|---|
-//! | nginx or Apache on ports 80 and 443 | The server moves to loopback, and the proxy takes both ports with its certificates |
-//! | Caddy, or a container with TLS | It moves to loopback and runs on the writer. Every node forwards the ports to it |
-//! | Another port of the app or a service | Every other node forwards it |
+//! Every program keeps its files and its ports, and the kernel diverts the visitors to the agent, which passes their
+//! connections on unread. Only a container's port moves to loopback.
 //!
 //! What the host has is read by [`basic_agent_inspect::site`]. Here are the decisions:
 //!
-//! - `decide`, `web`, `project`: the settings and the refusals, for `init` and for `configure`.
+//! - `decide`, `passthrough`, `web`, `project`: the settings and the refusals, for `init` and for `configure`.
 //! - `access`: who could reach the site before, so that nobody new can afterwards.
-//! - `differences`, `visits`: whether the site responds as before.
+//! - `visits`: whether the site responds as before.
 //! - `install`: the steps that put the server's files on another host.
 //! - `acme_sh`, `renewals`: keep the certificates' renewals working on every writer.
 //! - `former`: the settings that `uninstall` has kept, without these decisions.
@@ -21,7 +15,6 @@
 pub(crate) mod access;
 mod acme_sh;
 pub(crate) mod decide;
-mod differences;
 pub(crate) mod former;
 pub(crate) mod install;
 pub(crate) mod passthrough;
@@ -32,27 +25,18 @@ pub(crate) mod web;
 
 use std::path::PathBuf;
 
-use basic_agent_config::{Installation, Loaded, WebServerKind};
+use basic_agent_config::{Installation, Loaded};
 
 use crate::configure::change::Change;
 use crate::configure::edits::{self, Edit};
 use crate::error::{Result, about, refuse};
 use crate::inspect::app::Hidden;
 pub(crate) use crate::inspect::site::{
-    configuration, files as site, firewall, listeners, openings, rewrite, rules, server,
+    configuration, files as site, firewall, listeners, openings, rules, server,
 };
 pub use crate::inspect::site::{helper, watch};
 use crate::plan::snapshot;
 use crate::{Operator, shown};
-
-/// How the visitors of every node reach the site.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Mode {
-    /// The agent takes the ports, and the web server moves to loopback.
-    Proxy,
-    /// The agent passes connections on unread, from the visitor's own address.
-    Passthrough,
-}
 
 /// The changes with which a running cluster gets its public addresses.
 pub struct Changes {
@@ -63,13 +47,13 @@ pub struct Changes {
 }
 
 /// `configure --public`: examines this host, and shows what it has found. `None` if there is nothing to do.
-pub fn changes(loaded: &Loaded, mode: Mode, output: &mut dyn Operator) -> Result<Option<Changes>> {
+pub fn changes(loaded: &Loaded, output: &mut dyn Operator) -> Result<Option<Changes>> {
     let settings = loaded.settings();
     let data_dir = &settings.node.data_dir;
     let installation = Installation::read(data_dir).map_err(about(data_dir))?;
     let before = edits::parse(&loaded.to_own_file())?;
     let (decided, facts) =
-        snapshot::take(|| decide::decide(&settings, &installation, before.clone(), mode));
+        snapshot::take(|| decide::decide(&settings, &installation, before.clone()));
     let warning = snapshot::judge(&facts, &|subject| {
         settings.dismiss.iter().any(|it| it == subject)
     })?;
@@ -111,10 +95,4 @@ pub fn changes(loaded: &Loaded, mode: Mode, output: &mut dyn Operator) -> Result
         certificates,
         addresses,
     }))
-}
-
-/// The name of the web server that has port 80 or 443, if this process can see one whose ports the proxy can take.
-pub fn holder() -> Option<&'static str> {
-    let (server, _) = server::WebServer::on_public_ports().ok()??;
-    (server.kind != WebServerKind::Caddy).then(|| server.name())
 }

@@ -1,4 +1,4 @@
-//! The decisions for `--public=passthrough`, in which every program keeps its files and its ports.
+//! The decisions for passthrough, in which every program keeps its files and its ports.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,33 +7,33 @@ use std::path::Path;
 use basic_agent_config::{ForwardedPort, RunOn, Settings, WebServerKind};
 use basic_agent_control::os::addresses;
 
-use super::configuration::Configuration;
+use super::configuration::{Configuration, split_address};
 use super::decide::{Decided, Present};
-use super::differences::quote;
 use super::listeners::Owner;
-use super::rewrite::{certbot, split_address};
 use super::rules::Rules;
-use super::server::{HTTP, HTTPS, Moved};
+use super::server::{HTTP, HTTPS};
 use super::site::SiteFiles;
 use super::{helper, web};
 use crate::Refusal;
 use crate::error::{Result, refuse};
+use crate::inspect::front::directives::Directive;
+use crate::inspect::site::renewal::certbot;
 
-pub(super) const PORTS: [&str; 2] = ["public", "passthrough"];
+const PORTS: [&str; 2] = ["public", "passthrough"];
 pub(super) const WEB_PORTS: [&str; 2] = ["public", "web_ports"];
-pub(super) const WRITER_PORTS: [&str; 2] = ["public", "writer_ports"];
+const WRITER_PORTS: [&str; 2] = ["public", "writer_ports"];
 
 /// Refuses a host that cannot pass the ports of these settings through.
 pub(crate) fn check_host(settings: &Settings) -> Result<()> {
     Rules::of(settings).map_or(Ok(()), helper::check).map_err(|error| {
-        refuse(format!("this host cannot pass ports through: {error}"), "that needs nftables with tproxy, and routing rules. Without them, use --public=proxy, which puts a proxy before the web server")
+        refuse(format!("this host cannot pass ports through: {error}"), "that needs nftables with tproxy, and routing rules. Without them, leave out --public, and send the visitors to the proxy's port")
     })
 }
 
-/// Turns the ports that the other mode has taken into those of passthrough.
+/// Turns the forwarded ports, and those of the proxy in `[public] ports`, into ports of passthrough.
 pub(super) fn enter(decided: &mut Decided, settings: &Settings) -> Result<()> {
     if !settings.https.domains.is_empty() {
-        decided.obstacles.extend(vec![Refusal::new("the agent obtains certificates for [proxy] domains, for which it needs ports 80 and 443 itself", "let the web server have those certificates, and remove that setting; or use --public=proxy")]);
+        decided.obstacles.extend(vec![Refusal::new("the agent obtains certificates for [proxy] domains, for which it needs ports 80 and 443 itself", "let the web server have those certificates, and remove that setting")]);
     }
     decided.unset(&["public", "ports"])?;
     let services = settings
@@ -63,12 +63,7 @@ pub(super) fn enter(decided: &mut Decided, settings: &Settings) -> Result<()> {
         }
     }
     // The proxy has served the port of a container, which stays on loopback.
-    if let Some(port) = settings
-        .public
-        .ports
-        .first()
-        .filter(|_| settings.public.server.is_none())
-    {
+    if let Some(port) = settings.public.ports.first() {
         let mut forwarded = ForwardedPort::new(*port);
         forwarded.local = settings.moved_ports().get(port).copied();
         decided.forward(&Owner::App, forwarded)?;
@@ -76,14 +71,6 @@ pub(super) fn enter(decided: &mut Decided, settings: &Settings) -> Result<()> {
         decided.include(&WEB_PORTS, *port, true)?;
     }
     Ok(())
-}
-
-/// The reverse. The ports of the host's programs are decided anew, and those of containers stay forwarded.
-pub(super) fn leave(decided: &mut Decided) -> Result<()> {
-    decided.notes.push("the cluster leaves passthrough, and gets a proxy before its web server. To stay with passthrough, give --public=passthrough".to_owned());
-    [PORTS, WEB_PORTS, WRITER_PORTS]
-        .iter()
-        .try_for_each(|key| decided.unset(key))
 }
 
 /// For a web server on the host.
@@ -94,24 +81,15 @@ pub(super) fn decide_server(
 ) -> Result<()> {
     let settings = present.settings;
     let server = &configuration.server;
-    let before = Moved::of(settings);
-    let now = before.unwrap_or(Moved::NOT);
     decided.obstacles.extend(own_addresses(configuration));
     decided
         .obstacles
-        .extend(web::foreign_upstreams(configuration, present, now));
-    let mut ports = BTreeSet::new();
-    for address in server.addresses() {
-        let original = before
-            .into_iter()
-            .flat_map(Moved::pairs)
-            .find(|(_, local)| *local == address.port());
-        ports.extend(
-            original
-                .map(|(port, _)| port)
-                .or(address.ip().is_unspecified().then_some(address.port())),
-        );
-    }
+        .extend(web::foreign_upstreams(configuration, present));
+    let open = server
+        .addresses()
+        .into_iter()
+        .filter(|address| address.ip().is_unspecified());
+    let mut ports = BTreeSet::from_iter(open.map(|address| address.port()));
     // The operator may have added a site, and expects this command to make it work.
     ports.extend(
         configuration
@@ -141,34 +119,12 @@ pub(super) fn decide_server(
             server.name()
         ),
     );
-    web::name_server(decided, settings, configuration, now)?;
-    decided.unset(&["public", "http_port"])?;
-    decided.unset(&["public", "https_port"])?;
-    let own = settings.app.url.host_port().map(|url| url.port());
-    if let Some((port, _)) = before
-        .into_iter()
-        .flat_map(Moved::pairs)
-        .find(|(_, local)| Some(*local) == own)
-    {
-        decided.set(
-            &["app", "url"],
-            format!(
-                "{}://127.0.0.1:{port}",
-                if port == HTTPS { "https" } else { "http" }
-            ),
-        )?;
-    }
+    web::name_server(decided, settings, configuration)?;
     if server.kind == WebServerKind::Caddy {
-        web::supervise_caddy(decided, settings, server, settings.run_on)?;
+        web::supervise_caddy(decided, settings, server)?;
     } else {
         if !settings.is_public() {
-            let pairs = Vec::from_iter(
-                Moved::NOT
-                    .pairs()
-                    .into_iter()
-                    .filter(|(port, _)| ports.contains(port)),
-            );
-            web::decide_health(decided, settings, configuration, Moved::NOT, &pairs)?;
+            web::decide_health(decided, settings, configuration, &ports)?;
         }
         decide_certificates(decided, settings, configuration)?;
     }
@@ -183,9 +139,9 @@ pub(super) fn decide_server(
                 .to_owned(),
         );
     }
-    let site = SiteFiles::gather(configuration, &decided.planned()?, None)
+    let site = SiteFiles::gather(configuration, &decided.planned()?)
         .map_err(|error| refuse(error.to_string(), "correct that"))?;
-    decided.site = Some(site.returned_from(before));
+    decided.site = Some(site);
     Ok(())
 }
 
@@ -207,7 +163,7 @@ fn decide_certificates(
     let renewed = super::acme_sh::decide(decided, settings, configuration)?;
     for leaf in BTreeSet::from_iter(certificates.map(|files| &files.chain[0])) {
         if !leaf.starts_with(certbot::DIRECTORY) && !renewed.contains(leaf) {
-            decided.notes.push(format!("the certificate {} is copied to the other hosts. After it is replaced on the writer, run `sudo basic-agent configure --public=passthrough` there", leaf.display()));
+            decided.notes.push(format!("the certificate {} is copied to the other hosts. After it is replaced on the writer, run `sudo basic-agent configure --public` there", leaf.display()));
         }
     }
     if !has_certbot && renewed.is_empty() {
@@ -240,6 +196,15 @@ fn own_addresses(configuration: &Configuration) -> Vec<Refusal> {
         ) && directive.words.iter().any(is_own)
     });
     naming.map(|directive| Refusal::new(format!("{} names an address that only this host has, so it would work on no other", quote(directive)), "remove the address from that line. If it keeps clients out, do that by a rule about their addresses, or in the firewall")).collect()
+}
+
+fn quote(directive: &Directive) -> String {
+    format!(
+        "`{} {}` in {}",
+        directive.name,
+        directive.words.join(" "),
+        directive.file.display()
+    )
 }
 
 impl Decided {

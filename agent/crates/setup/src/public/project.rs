@@ -1,7 +1,7 @@
 //! The decisions for the published ports of a Compose project.
 //!
-//! The agent takes each for good, and the container publishes it on loopback instead. The proxy serves the app's own
-//! port. A container with TLS has its own certificates, so all of its ports are forwarded as they are.
+//! The agent takes each for good, and the container publishes it on loopback instead. The agent passes the
+//! connections through, so a container with TLS keeps its own certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,11 +14,11 @@ use toml_edit::Array;
 
 use super::decide::{Decided, Present};
 use super::listeners::{Listener, Owner};
-use super::server::HTTPS;
-use super::{Mode, passthrough};
+use super::passthrough;
+use super::server::{HTTP, HTTPS};
+use crate::block_on;
 use crate::error::{Error, Result, about, refuse};
 use crate::plan::{Client, health};
-use crate::{Refusal, block_on};
 
 /// Two files of a project, of which the second replaces the first one's port 1111.
 const TRIAL_FILES: [(&str, &str); 2] = [
@@ -69,30 +69,16 @@ pub(super) fn decide(decided: &mut Decided, present: &Present<'_>) -> Result<()>
     let secure = taken.values().copied().find(|it| it.target == Some(HTTPS));
     let own = settings.app.url.host_port().map(|it| it.port());
     let mut local = BTreeMap::new();
-    let is_passthrough = decided.mode == Mode::Passthrough;
     for (port, listener) in &taken {
         local.insert(*port, decided.local_port(*port));
-        let is_proxied = !is_passthrough
-            && Some(*port) == own
-            && settings.public.ports.is_empty()
-            && secure.is_none_or(|it| it.owner != listener.owner);
-        let how = if is_proxied {
-            decided.add(&["public", "ports"], i64::from(*port))?;
-            "the proxy serves it"
-        } else {
-            let mut forwarded = ForwardedPort::new(*port);
-            forwarded.local = Some(local[port]);
-            decided.forward(&listener.owner, forwarded)?;
-            if is_passthrough {
-                decided.pass_through(settings, &listener.owner, *port)?;
-                let is_web = Some(*port) == own
-                    || matches!(listener.target, Some(super::server::HTTP | HTTPS));
-                decided.include(&passthrough::WEB_PORTS, *port, is_web)?;
-            }
-            "its connections are forwarded"
-        };
+        let mut forwarded = ForwardedPort::new(*port);
+        forwarded.local = Some(local[port]);
+        decided.forward(&listener.owner, forwarded)?;
+        decided.pass_through(settings, &listener.owner, *port)?;
+        let is_web = Some(*port) == own || matches!(listener.target, Some(HTTP | HTTPS));
+        decided.include(&passthrough::WEB_PORTS, *port, is_web)?;
         let why = format!(
-            "{} publishes it, and moves to {} on loopback; {how}",
+            "{} publishes it, and moves to {} on loopback; its connections are forwarded",
             listener.owner, local[port]
         );
         decided.found("port", format!("{port} on every node"), why);
@@ -109,47 +95,12 @@ pub(super) fn decide(decided: &mut Decided, present: &Present<'_>) -> Result<()>
         BTreeSet::from_iter(taken.values().filter_map(|it| it.owner.container(settings)));
     let mut words = Vec::new();
     for container in containers {
-        let own = configuration_of(&compose, container)?;
-        let rule = own
-            .iter()
-            .find(|line| is_rule(line))
-            .filter(|_| !accepts_gateway(settings) && !is_passthrough);
-        decided.obstacles.extend(Vec::from_iter(rule.map(|line| Refusal::new(
-            format!("the container {container} has a rule about the client's address, `{line}`. It would see its network's gateway for every client, so the rule could admit everybody"),
-            "use --public=passthrough, or replace the rule, for example with a password. If that is harmless, add client-addresses to [app] dismiss",
-        ))));
-        words.extend(own);
-    }
-    if !is_passthrough {
-        decided.notes.push("the containers see their network's gateway as the address of every client. Only requests through the proxy have the real one, in X-Forwarded-For".to_owned());
+        words.extend(configuration_of(&compose, container)?);
     }
     match secure {
         Some(secure) => decide_tls(decided, settings, secure, local[&secure.port()], &words),
         None => Ok(()),
     }
-}
-
-/// Whether the operator has accepted that rules about clients' addresses no longer tell clients apart.
-pub(super) fn accepts_gateway(settings: &Settings) -> bool {
-    settings.dismiss.iter().any(|it| it == "client-addresses")
-}
-
-/// Whether a word of Caddy's or Traefik's configuration begins a rule about the client's address.
-pub(super) fn is_address_rule(word: &str) -> bool {
-    let word = word.to_ascii_lowercase();
-    matches!(
-        &*word,
-        "remote_ip" | "client_ip" | "trusted_proxies" | "set_real_ip_from"
-    ) || [
-        "remote_ip(",
-        "client_ip(",
-        "trustedips",
-        "ipallowlist",
-        "ipwhitelist",
-        "clientip(",
-    ]
-    .iter()
-    .any(|it| word.contains(it))
 }
 
 /// Refuses a Compose that would merge the override's ports with the project's own. It is tried, because some builds have
@@ -282,20 +233,7 @@ fn candidates(lines: &[String]) -> Vec<String> {
         .collect()
 }
 
-fn is_rule(line: &str) -> bool {
-    let words = Vec::from_iter(
-        line.split(|c: char| c.is_whitespace() || "{};".contains(c))
-            .filter(|it| !it.is_empty()),
-    );
-    let is_allowing = |pair: &[&str]| match pair {
-        ["allow", address] => address.contains(|c: char| c.is_ascii_digit()),
-        ["Require", kind] => matches!(*kind, "ip" | "local"),
-        _ => false,
-    };
-    words.iter().any(|it| is_address_rule(it)) || words.windows(2).any(is_allowing)
-}
-
-/// The lines from which a container's web server may take its rules: those of its files, its command, its variables and
+/// The lines from which a container's web server may take the site's names: those of its files, its command, its variables and
 /// the labels of the whole project. Comments are left out.
 fn configuration_of(compose: &Compose, name: &str) -> Result<Vec<String>> {
     let reading = async {
@@ -335,7 +273,7 @@ fn configuration_of(compose: &Compose, name: &str) -> Result<Vec<String>> {
             .and_then(|it| it.command.as_ref())
             .map(|it| it.join(" ")),
     );
-    // Other variables may be secrets, and a refusal quotes its line.
+    // Other variables may be secrets.
     let variables = container.config.variables().filter(|(key, _)| {
         ["DOMAIN", "HOST", "SITE", "SERVER_NAME"]
             .iter()
@@ -370,23 +308,6 @@ fn read_or_list(path: &Path, pending: &mut Vec<PathBuf>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_rules_about_addresses_of_each_server_are_recognized() {
-        for line in [
-            "@internal remote_ip private_ranges",
-            "traefik.http.middlewares.lan.ipAllowList.sourceRange \"10.0.0.0/8\"",
-            "location /admin { allow 172.16.0.0/12; deny all; }",
-            "Require ip 10",
-        ] {
-            assert!(is_rule(line), "{line}");
-        }
-        assert!(
-            !is_rule("allow all;")
-                && !is_rule("Require all granted")
-                && !is_rule("reverse_proxy web:8000")
-        );
-    }
 
     #[test]
     fn names_are_found_in_a_caddyfile_and_in_labels() {

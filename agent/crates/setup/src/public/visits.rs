@@ -18,8 +18,8 @@ use super::server::{HTTP, HTTPS};
 use crate::block_on;
 use crate::error::{Error, Result};
 
-/// With this in `[app] dismiss`, the operator accepts that the proxy changes some responses.
-pub(super) const DIFFERENCES: &str = "response-differences";
+/// With this in `[app] dismiss`, the operator accepts that some responses change.
+const DIFFERENCES: &str = "response-differences";
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The app and the certificates may need a moment after the agent is ready.
 const SETTLE_MAX: Duration = Duration::from_secs(30);
@@ -89,7 +89,7 @@ pub(super) fn survey(planned: &Settings) -> Result<Vec<Visit>> {
 /// Says so if the site has a web server, and none of its names works. A firewall's limits may shut this host out too.
 pub(crate) fn outage(settings: &Settings) -> Result<Option<String>> {
     let public = &settings.public;
-    let can_tell = public.web_server().is_some()
+    let can_tell = public.server.is_some()
         && !public.names.is_empty()
         && public.limited.is_empty()
         && visited_address(settings).is_some();
@@ -104,7 +104,7 @@ fn visited_address(settings: &Settings) -> Option<std::net::Ipv4Addr> {
 }
 
 /// Fails if a status or a certificate differs from that before.
-pub(crate) fn compare(visits: &[Visit], is_passthrough: bool) -> Result<()> {
+pub(crate) fn compare(visits: &[Visit]) -> Result<()> {
     let began = Instant::now();
     for Visit {
         address,
@@ -117,21 +117,13 @@ pub(crate) fn compare(visits: &[Visit], is_passthrough: bool) -> Result<()> {
                 Ok(now) if now.certificate != before.certificate => {
                     "presents another certificate than before".to_owned()
                 }
-                // The proxy cannot end a connection for the server, so `return 444` has become a refusal.
-                Ok(now) if now == *before || before.status.is_none() && now.status == Some(403) => {
-                    break;
-                }
+                Ok(now) if now == *before => break,
                 Ok(now) => format!("gives {now}, and gave {before} before"),
                 Err(error) => format!("fails ({error}), and gave {before} before"),
             };
             if began.elapsed() > SETTLE_MAX {
-                let remedy = if is_passthrough {
-                    "see `journalctl -u basic-agent`"
-                } else {
-                    "use --public=passthrough, which changes no request"
-                };
                 return Err(Error::Failed(format!(
-                    "the front page of {name} at port {} {difference}\n  next: {remedy}. If the difference is harmless, add {DIFFERENCES} to [app] dismiss",
+                    "the front page of {name} at port {} {difference}\n  next: see `journalctl -u basic-agent`. If the difference is harmless, add {DIFFERENCES} to [app] dismiss",
                     address.port()
                 )));
             }

@@ -22,7 +22,8 @@ pub(crate) use files::{
     AppendText, CRONTAB_PREFIX, ClaimDirectory, CommentOut, CreateDirectory, Retire, Saved,
     SetAccess, SetAside, WriteCrontab, WriteFile,
 };
-pub(crate) use site::{EditSite, FileEdit, ReturnPorts};
+use site::ReturnPorts;
+pub(crate) use site::{EditSite, FileEdit};
 pub(crate) use task::{Goal, ManagedData, Project, Task};
 pub(crate) use units::{
     Barrier, EnableAgent, MaskUnits, MaskedUnit, StartUnits, TakeUnits, TakenUnit,

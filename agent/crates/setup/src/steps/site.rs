@@ -5,12 +5,11 @@ use std::path::PathBuf;
 use basic_os::atomic::directory_of;
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Reason, Role};
+use super::{Action, Reason};
 use crate::error::{Result, refuse};
 use crate::host::{Access, DirectoryOwner, Host};
 use crate::inspect::front::text::Text;
-use crate::public::rewrite::{self, certbot};
-use crate::public::server::{Moved, WebServer};
+use crate::public::server::WebServer;
 
 /// Changes a web server's files, and has the server check them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,19 +32,18 @@ pub(crate) struct FileEdit {
     /// The journal leaves this out, because it may be a private key.
     #[serde(skip)]
     pub(crate) after: Option<(Text, Access)>,
-    #[serde(default)]
-    pub(crate) is_removed: bool,
     /// The directories that it lacks, the innermost first.
     pub(crate) created: Vec<PathBuf>,
 }
 
-/// Does nothing. Its undo gives a web server ports 80 and 443 again, whatever has become of its files since the set-up.
+/// A part of `uninstall` in releases up to 0.2.0, which could move a web server to loopback. A journal has it only if
+/// that command was interrupted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReturnPorts {
-    pub(crate) server: WebServer,
-    pub(crate) moved: Moved,
-    pub(crate) files: Vec<PathBuf>,
-    pub(crate) of_certbot: Vec<PathBuf>,
+    server: WebServer,
+    /// The rest of the step, which only the earlier release can use. It must survive a rewrite of the journal.
+    #[serde(flatten)]
+    rest: serde_json::Map<String, serde_json::Value>,
 }
 
 impl EditSite {
@@ -66,19 +64,11 @@ impl EditSite {
 
 impl Action for EditSite {
     fn describe(&self) -> Vec<String> {
-        let paths = |exists: bool, is_removed: bool| {
-            let files = self
-                .files
-                .iter()
-                .filter(|it| it.before.is_some() == exists && it.is_removed == is_removed);
+        let paths = |exists: bool| {
+            let files = self.files.iter().filter(|it| it.before.is_some() == exists);
             Vec::from_iter(files.map(|it| it.path.display().to_string())).join(", ")
         };
-        let lines = [
-            ("change", paths(true, false)),
-            ("write", paths(false, false)),
-            ("remove", paths(true, true)),
-        ]
-        .into_iter();
+        let lines = [("change", paths(true)), ("write", paths(false))].into_iter();
         let lines = lines.filter(|(_, paths)| !paths.is_empty());
         let mut lines = Vec::from_iter(
             lines.map(|(verb, paths)| format!("for {}, {verb} {paths}", self.server)),
@@ -108,16 +98,8 @@ impl Action for EditSite {
     }
 
     fn apply(&self, host: &mut dyn Host) -> Result<()> {
-        for FileEdit {
-            path,
-            after,
-            is_removed,
-            ..
-        } in &self.files
-        {
-            if *is_removed {
-                host.remove(path)?;
-            } else if let Some((text, access)) = after {
+        for FileEdit { path, after, .. } in &self.files {
+            if let Some((text, access)) = after {
                 host.create_directory(directory_of(path), DirectoryOwner::Public)?;
                 host.write(path, &text.encode(), *access)?;
             }
@@ -159,48 +141,43 @@ impl Action for EditSite {
 }
 
 impl Action for ReturnPorts {
-    fn describe_undo(&self, _: Role) -> Vec<String> {
-        vec![format!(
-            "give {} ports 80 and 443 again, and restart it",
-            self.server.name()
-        )]
-    }
-
     fn apply(&self, _: &mut dyn Host) -> Result<()> {
         Ok(())
     }
 
-    fn undo(&self, host: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
-        let (own, others): (Vec<_>, Vec<_>) =
-            self.files.iter().partition(|it| rewrite::is_agents(it));
-        for path in others {
-            change(host, path, |it| {
-                rewrite::to_public(self.server.kind, it, self.moved)
-            })?;
-        }
-        own.into_iter().try_for_each(|it| host.remove(it))?;
-        for path in &self.of_certbot {
-            change(host, path, |it| certbot::to_public(it, self.moved))?;
-        }
-        // A reload would not report a port that the server cannot bind.
-        let restart = ["systemctl", "try-restart", "--", &self.server.unit];
-        host.reload(&restart.map(str::to_owned))?;
-        Ok(Vec::new())
+    fn undo(&self, _: &mut dyn Host, _: Reason) -> Result<Vec<String>> {
+        Err(refuse(
+            format!(
+                "an earlier release has moved {} to loopback, and this one cannot move it back",
+                self.server.name()
+            ),
+            "install release 0.2.0, and repeat `sudo basic-agent uninstall`",
+        ))
     }
 }
 
-fn change(
-    host: &mut dyn Host,
-    path: &std::path::Path,
-    change: impl FnOnce(&str) -> String,
-) -> Result<()> {
-    let Some((bytes, access)) = host.read(path)? else {
-        return Ok(());
-    };
-    let before = Text::decode(bytes);
-    let after = before.map(change);
-    if after == before {
-        return Ok(());
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::steps::Step;
+
+    #[test]
+    fn the_steps_of_the_removed_proxy_mode_are_still_read() {
+        let server = json!({ "kind": "nginx", "unit": "nginx.service", "configuration": "/etc/nginx/nginx.conf" });
+        let moved = json!({ "http": 9480, "https": 9443 });
+        let of_uninstall = json!({ "return-ports": { "server": server, "moved": moved, "files": [], "of_certbot": [] } });
+        let step: Step = serde_json::from_value(of_uninstall.clone()).unwrap();
+        assert_eq!(serde_json::to_value(step).unwrap(), of_uninstall);
+
+        let ports = json!({ "unit": "nginx.service", "public": [80, 443] });
+        let file = json!({ "path": "/etc/nginx/conf.d/basic-agent.conf", "before": null, "is_removed": true, "created": [] });
+        for of_move in [
+            json!({ "task": { "restore-web-server": ports } }),
+            json!({ "edit-site": { "server": "nginx", "files": [file], "disabled": [], "check": [] } }),
+            json!({ "task": { "return-ports": ports } }),
+        ] {
+            serde_json::from_value::<Step>(of_move).unwrap();
+        }
     }
-    host.write(path, &after.encode(), access)
 }

@@ -74,9 +74,10 @@ pub(crate) enum Task {
     },
     /// Does nothing. Its undo makes the data that of plain servers again.
     ManageData(ManagedData),
-    /// Does nothing. Its undo makes the web server use its previous files again, with the `public` ports that it has now.
+    /// Does nothing. Its undo makes the web server use its previous files again.
     RestoreWebServer {
         unit: String,
+        /// Upgrade from 0.2.0: after a rollback, that release cannot read a journal without this field. It is unused.
         public: Vec<u16>,
     },
     /// Makes the web server use its new files, and waits until it listens on the `local` ports. One that `is_managed` by
@@ -86,7 +87,7 @@ pub(crate) enum Task {
         local: Vec<u16>,
         is_managed: bool,
     },
-    /// Makes the web server use its new files, once the agent has released the `public` ports.
+    /// Does nothing. The journal has it if the last change was 0.2.0's move from `--public=proxy` to passthrough.
     ReturnPorts {
         unit: String,
         public: Vec<u16>,
@@ -207,8 +208,7 @@ impl Action for Task {
                 unit,
                 is_managed: false,
                 ..
-            }
-            | Self::ReturnPorts { unit, .. } => vec![format!("reload {unit}")],
+            } => vec![format!("reload {unit}")],
             Self::CompareSites { .. } => vec![
                 "request each site again, and undo all this if a status or a certificate differs"
                     .to_owned(),

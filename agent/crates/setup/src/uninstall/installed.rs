@@ -14,7 +14,7 @@ use crate::containers::command_line;
 use crate::error::{Result, about, refuse};
 use crate::node::{NewNode, line};
 use crate::plan::{AgentAccount, administrator_in};
-use crate::steps::{ManagedData, Project, Retire, ReturnPorts, Role};
+use crate::steps::{ManagedData, Project, Retire, Role};
 use crate::systemd::units;
 
 pub(super) const STANDBY_SETTINGS: &str = "/etc/basic-agent/uninstalled-standby.toml";
@@ -34,7 +34,6 @@ pub(super) struct Installed {
     pub(super) programs: Vec<(String, String)>,
     pub(super) jobs: Vec<ScheduledJob>,
     pub(super) retired: Vec<Retire>,
-    pub(super) web_server: Option<ReturnPorts>,
     /// What the operator should know in any case.
     pub(super) notes: Vec<String>,
 }
@@ -80,7 +79,6 @@ impl Installed {
             jobs,
             notes: notes(settings, &data_dir, role),
             retired,
-            web_server: crate::public::install::return_ports(settings)?,
         })
     }
 }
@@ -96,7 +94,8 @@ fn boot_units(settings: &Settings, servers: &[(PathBuf, Vec<String>)]) -> Vec<St
     };
     let web_server = settings
         .public
-        .web_server()
+        .server
+        .as_ref()
         .map(|server| units::full_name(&server.unit));
     let relays = basic_agent_mirror::snapshot::MAIL_RELAYS.map(str::to_owned);
     let all = servers

@@ -55,9 +55,7 @@ impl Kept {
         };
         let mut kept = Self(edits::parse(&text)?);
         // The ports are back with their programs, so they are taken anew.
-        request.public = request
-            .public
-            .or(crate::public::former::forget(&mut kept.0)?);
+        request.is_public |= crate::public::former::forget(&mut kept.0)?;
         request.flags = combined(kept.flags(), &request.flags);
         request.kept = Some(kept);
         Ok(())

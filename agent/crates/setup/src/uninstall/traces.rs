@@ -81,9 +81,6 @@ pub(super) fn find(
         search.add(Stage::App, Step::Task(Task::TakeProject(project.clone())));
     }
     search.servers(installed)?;
-    if let Some(step) = &installed.web_server {
-        search.add(Stage::Servers, Step::ReturnPorts(step.clone()));
-    }
     // The last stage is undone first.
     search.add(
         Stage::Member,

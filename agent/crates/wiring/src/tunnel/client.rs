@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use basic_balancer::{
-    ChangeFlag, Connect, Connecting, ConnectingFlagged, Entrance, HttpVersion, Stream, Target, Way,
+    ChangeFlag, Connect, Connecting, ConnectingFlagged, HttpVersion, Stream, Target, Way,
 };
 use basic_membership::{Member, NodeId};
 use bytes::Bytes;
@@ -125,32 +125,6 @@ impl PortTunnels {
     }
 }
 
-/// Connects to one listener of another node's web server.
-struct Entering {
-    client: Arc<TunnelClient>,
-    entrance: Entrance,
-}
-
-impl Connect for Entering {
-    fn connect(&self, version: HttpVersion) -> Connecting<'_> {
-        Box::pin(async move {
-            let mut request = connection::request(version);
-            connection::set_entrance(&mut request, &self.entrance);
-            let (tunnel, _) = self.client.request(request, &[]).await?;
-            Ok(Box::new(tunnel) as Box<dyn Stream>)
-        })
-    }
-
-    fn connect_flagged(&self) -> ConnectingFlagged<'_> {
-        self.client.request_marked(&[], Some(&self.entrance))
-    }
-
-    fn connect_sending<'c>(&'c self, request: &'c [u8]) -> Option<ConnectingFlagged<'c>> {
-        let is_short = request.len() <= EARLY_BYTES_MAX;
-        is_short.then(|| self.client.request_marked(request, Some(&self.entrance)))
-    }
-}
-
 /// Connects to one app through its node's agent.
 struct TunnelClient {
     connector: Connector,
@@ -233,17 +207,10 @@ impl TunnelClient {
         Ok((tunnel, headers))
     }
 
-    fn request_marked<'c>(
-        &'c self,
-        early: &'c [u8],
-        entrance: Option<&'c Entrance>,
-    ) -> ConnectingFlagged<'c> {
+    fn request_marked<'c>(&'c self, early: &'c [u8]) -> ConnectingFlagged<'c> {
         Box::pin(async move {
             let mut request = connection::request(HttpVersion::Http1);
             request.headers_mut().insert(MARKS, HeaderValue::from(1));
-            if let Some(entrance) = entrance {
-                connection::set_entrance(&mut request, entrance);
-            }
             let (tunnel, headers) = self.request(request, early).await?;
             let flag = headers.contains_key(MARKS).then(ChangeFlag::default);
             let stream: Box<dyn Stream> = match flag.clone() {
@@ -264,21 +231,12 @@ impl Connect for TunnelClient {
     }
 
     fn connect_flagged(&self) -> ConnectingFlagged<'_> {
-        self.request_marked(&[], None)
+        self.request_marked(&[])
     }
 
     /// An app that closes its connection after each response would otherwise cost two round trips.
     fn connect_sending<'c>(&'c self, request: &'c [u8]) -> Option<ConnectingFlagged<'c>> {
-        (request.len() <= EARLY_BYTES_MAX).then(|| self.request_marked(request, None))
-    }
-
-    fn at(self: Arc<Self>, entrance: &Entrance) -> Option<Target> {
-        let name = format!("the web server of {}", self.node);
-        let entering = Entering {
-            client: self,
-            entrance: entrance.clone(),
-        };
-        Some(Target::Via(Way::new(name, Arc::new(entering))))
+        (request.len() <= EARLY_BYTES_MAX).then(|| self.request_marked(request))
     }
 
     fn scheme(&self) -> Scheme {

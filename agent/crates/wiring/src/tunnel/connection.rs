@@ -9,7 +9,7 @@
 //! limits are off here. The peer is an authenticated agent, which only passes on what its clients do, so a few clients
 //! could otherwise end the streams of all others. [`super::stream`] bounds the memory of small frames instead.
 
-use basic_balancer::{Entrance, HttpVersion};
+use basic_balancer::HttpVersion;
 use bytes::Bytes;
 use h2::{client, server};
 use http::{HeaderValue, Method, Request, Uri};
@@ -38,8 +38,9 @@ const ALPN: &str = "alpn";
 pub(super) const APP_TLS: &str = "app-tls";
 /// A request header that accepts [`super::marks`], and a response header that announces them.
 pub(super) const MARKS: &str = "marks";
-/// A request header for a web server with separate listeners: `plain`, or `tls` and the host's name.
-const ENTRANCE: &str = "entrance";
+/// Upgrade from 0.2.0: a node that has missed the change from `--public=proxy` to passthrough sends its visitors with this
+/// request header. They must be refused, because the web server would take them for local clients.
+pub(super) const ENTRANCE: &str = "entrance";
 /// A request header that asks for a forwarded port in place of the app. The response repeats it, because an older
 /// agent ignores it and connects to the app.
 pub(super) const PORT: &str = "port";
@@ -107,22 +108,4 @@ pub(super) fn version_of<T>(request: &Request<T>) -> HttpVersion {
     } else {
         HttpVersion::Http1
     }
-}
-
-pub(super) fn set_entrance<T>(request: &mut Request<T>, entrance: &Entrance) {
-    let value = match entrance {
-        Entrance::Plain => HeaderValue::from_static("plain"),
-        // A name that is too long for DNS is no site's.
-        Entrance::Tls(name) => HeaderValue::try_from(format!("tls {name}"))
-            .ok()
-            .filter(|_| name.len() < 256)
-            .unwrap_or(HeaderValue::from_static("tls")),
-    };
-    request.headers_mut().insert(ENTRANCE, value);
-}
-
-pub(super) fn entrance_of<T>(request: &Request<T>) -> Option<Entrance> {
-    let value = request.headers().get(ENTRANCE)?.to_str().ok()?;
-    let name = value.strip_prefix("tls").map(str::trim);
-    Some(name.map_or(Entrance::Plain, |name| Entrance::Tls(name.into())))
 }

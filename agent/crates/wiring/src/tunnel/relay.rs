@@ -121,8 +121,7 @@ impl Relay {
         self
     }
 
-    /// With passthrough, the web server would take the visitors of a peer's proxy for local clients. So they are refused,
-    /// while `configure` changes the mode.
+    /// With passthrough, a silent connection to a port gets longer to end at a shutdown.
     #[must_use]
     pub fn with_passthrough(mut self, is_passthrough: bool) -> Self {
         self.is_passthrough = is_passthrough;
@@ -265,8 +264,7 @@ impl Relay {
         request: &Request<RecvStream>,
     ) -> impl Future<Output = Result<Box<dyn Stream>, String>> + use<> {
         let version = connection::version_of(request);
-        let listener = connection::entrance_of(request).and_then(|it| self.app.at(&it));
-        let app = listener.unwrap_or_else(|| self.app.clone());
+        let app = self.app.clone();
         let port = request.headers().get(PORT);
         let port = port.map(|it| it.to_str().ok().and_then(|it| it.parse().ok()));
         let ports = self.ports.clone();
@@ -274,7 +272,7 @@ impl Relay {
             .headers()
             .get(connection::CLIENT)
             .and_then(|value| value.to_str().ok()?.parse().ok());
-        let is_refused = self.is_passthrough && connection::entrance_of(request).is_some();
+        let is_refused = request.headers().contains_key(connection::ENTRANCE);
         let connecting = async move {
             match (port, ports) {
                 (None, _) if is_refused => {

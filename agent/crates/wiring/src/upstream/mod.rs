@@ -1,11 +1,9 @@
 //! Connectors to the local app. [`crate::settings`] combines those that `[app]` needs.
 //!
 //! - `dns`: an app with a host name.
-//! - `entrances`: a web server with separate listeners for HTTP and HTTPS.
 //! - `tls`: an app that speaks TLS.
 //! - `http2`: an app that speaks only HTTP/2.
 
 pub(crate) mod dns;
-pub(crate) mod entrances;
 pub(crate) mod http2;
 pub(crate) mod tls;

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_balancer::{Connect, Connecting, Entrance, HttpVersion, Stream, Target, Way};
+use basic_balancer::{Connect, Connecting, HttpVersion, Stream, Target, Way};
 use basic_os::paths;
 use http::uri::Scheme;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -74,7 +74,7 @@ struct TlsApp {
     /// Its certificate is not verified, which is safe only on loopback.
     unverified: bool,
     name: ServerName<'static>,
-    /// The name that the server is known to accept, if `name` is a client's.
+    /// The name that the server is known to accept, if `name` is that of another site.
     usual_name: Option<ServerName<'static>>,
     /// As in `[app] url`.
     host: String,
@@ -163,8 +163,10 @@ pub(crate) fn on_loopback(
 
 /// Makes a target ask for the site `name` in its handshakes. Caddy has no certificate for an address.
 pub(crate) fn named(target: Target, name: Option<&str>) -> Target {
-    let named = name.and_then(|name| target.at(&Entrance::Tls(name.into())));
-    named.unwrap_or(target)
+    match name {
+        Some(name) => target.with_server_name(name),
+        None => target,
+    }
 }
 
 /// `[app] probe_host` without its port.
@@ -229,15 +231,15 @@ fn listed(file: &Path, provider: &Arc<CryptoProvider>) -> Result<Trust, Encrypte
 
 impl Connect for TlsApp {
     /// A certificate that is verified must be valid for the name in the settings, so that name stays.
-    fn at(self: Arc<Self>, entrance: &Entrance) -> Option<Target> {
-        let (Entrance::Tls(name), true) = (entrance, self.unverified) else {
+    fn with_server_name(&self, name: &str) -> Option<Target> {
+        if !self.unverified {
             return None;
-        };
+        }
         let name = rustls::pki_types::DnsName::try_from(name.to_string()).ok()?;
         let named = Self {
             name: ServerName::DnsName(name),
             usual_name: Some(self.name.clone()),
-            ..Self::clone(&self)
+            ..self.clone()
         };
         Some(named.into_target())
     }

@@ -16,11 +16,7 @@ pub enum Kind {
     /// New processes. It halts at the first node that fails.
     Restart,
     /// A change by `configure`. The `writer` gets its role back in the end.
-    /// With `first_leads`, the first node gets the role once it has the change, because it cannot use a writer that lacks it.
-    Settings {
-        writer: Option<String>,
-        first_leads: bool,
-    },
+    Settings { writer: Option<String> },
     /// The writer's role, for a test of each node.
     Test { writer: String },
 }
@@ -132,14 +128,11 @@ impl Plan {
                 .chain([Stage::Watch(self.observe)])
                 .collect(),
             Kind::Restart => on_each(Step::Activate).collect(),
-            Kind::Settings { first_leads, .. } => {
-                let changes = self.nodes.iter().flat_map(|node| {
-                    let leads = *first_leads && self.nodes.first() == Some(node);
-                    let handover = leads.then(|| Stage::HandOver(node.clone()));
-                    Self::change(node, Step::Install)
-                        .into_iter()
-                        .chain(handover)
-                });
+            Kind::Settings { .. } => {
+                let changes = self
+                    .nodes
+                    .iter()
+                    .flat_map(|node| Self::change(node, Step::Install));
                 changes
                     .chain(on_each(Step::Commit).take(1))
                     .chain(self.return_role())

@@ -18,10 +18,7 @@ pub(super) fn any(world: &mut World) -> Kind {
     let writer = world.writer.map(|(host, _)| world.hosts[host].name.clone());
     match (world.rng.random_range(0..4), writer) {
         (0, Some(writer)) => Kind::Test { writer },
-        (1, writer) => Kind::Settings {
-            writer,
-            first_leads: false,
-        },
+        (1, writer) => Kind::Settings { writer },
         (2, _) => Kind::File,
         _ => Kind::Restart,
     }
@@ -99,13 +96,7 @@ fn a_change_of_the_settings_reaches_all_nodes_or_none() {
         if !succeeds {
             break_one(world);
         }
-        world.roll_out(
-            0,
-            &Kind::Settings {
-                writer: None,
-                first_leads: false,
-            },
-        );
+        world.roll_out(0, &Kind::Settings { writer: None });
         run_until(world, DURATION_MAX, is_settled);
         assert_eq!(
             world.coordinators[0].machine.record().error.is_none(),

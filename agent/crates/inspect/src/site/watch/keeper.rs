@@ -45,13 +45,12 @@ pub(super) struct Keeper {
 impl Keeper {
     /// `None` without such a server, and for one that is the app or a service, and so runs under supervision.
     pub(super) fn of(settings: &Settings, conditions: Conditions) -> Option<Self> {
-        let ports = settings.public.web_server()?;
         let server = WebServer::of(settings)?;
         let is_supervised =
             server.kind == WebServerKind::Caddy || settings.units().contains(&&*server.unit);
         // The app's own port may be among those that are passed through.
         let of_app = settings.app.url.host_port().map(|url| url.port());
-        let passed = settings
+        let port = settings
             .public
             .web_ports
             .iter()
@@ -61,8 +60,7 @@ impl Keeper {
                     *port != crate::site::server::HTTP && Some(*port) == of_app,
                     *port,
                 )
-            });
-        let port = ports.http_port.or(ports.https_port).or(passed)?;
+            })?;
         (!is_supervised).then(|| Self {
             server,
             address: (Ipv4Addr::LOCALHOST, port).into(),

@@ -237,7 +237,7 @@ impl SiteWatch {
                 .about(node)
                 .subject(format!("port:{}", status.port))
                 .cause("the app moves with the writer, as in every deployment, and visitors of that port then get errors")
-                .next(format!("run `sudo basic-agent configure {}` on the writer, which makes the port work on every node", settings.public.flag()));
+                .next("run `sudo basic-agent configure --public` on the writer, which makes the port work on every node");
             with_dismissal(finding)
         };
         let all = self
@@ -255,7 +255,7 @@ impl Monitored for SiteWatch {
         findings.extend(self.of_names.lock().iter().cloned());
         findings.retain(|it| !is_dismissed(it, &settings.dismiss));
         let node = self.parts.cluster.identity().id.as_str();
-        findings.extend(self.parts.server.findings(node));
+        findings.extend(self.parts.server.finding(node));
         findings.extend(self.network_findings(&settings));
         findings.extend(self.keeper.as_ref().and_then(|it| it.finding(node)));
         findings

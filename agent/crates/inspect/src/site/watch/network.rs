@@ -116,7 +116,7 @@ impl SiteWatch {
 
     /// A connection from before the rules passes by the agent for as long as it lasts. A graceful reload ends it.
     async fn end_direct_connections(&self) {
-        let Some(server) = self.settings().public.front.clone() else {
+        let Some(server) = self.settings().public.server.clone() else {
             return;
         };
         let reload =

@@ -1,7 +1,7 @@
 //! Follows the web server's files while the agent runs. Everything here blocks.
 //!
-//! The proxy gets the certificates that the files name, so a renewal needs no hook. A copy of the files in the data
-//! directory is for the hosts that join, and for the backups.
+//! The maintenance page gets the certificates that the files name, and a renewed one makes the server reload. A copy of
+//! the files in the data directory is for the hosts that join, and for the backups.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use basic_agent_api_types::exact::{Finding, Kind};
-use basic_agent_config::{Settings, WebServerKind};
+use basic_agent_config::Settings;
 use basic_agent_host::signals::Validity;
 use basic_agent_wiring::choices::SITE_FILE;
 use basic_os::{atomic, paths};
@@ -21,9 +21,8 @@ use tracing::debug;
 use crate::front::text::Text;
 use crate::site::configuration::{CertificateFiles, Configuration};
 use crate::site::files::{SiteFiles, leads_to_app};
-use crate::site::packaged;
 use crate::site::renewal::Renewal;
-use crate::site::server::{HTTP, HTTPS, Moved, WebServer};
+use crate::site::server::{HTTP, HTTPS, WebServer};
 
 /// How often a node without a known web server looks for one, if systemd sends no signals.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
@@ -43,7 +42,7 @@ pub struct SiteCertificate {
     pub key: String,
 }
 
-/// The proxy's side.
+/// The side that serves the maintenance page.
 pub struct Presenter {
     /// Says why a certificate cannot be presented.
     pub check: fn(&SiteCertificate) -> Result<(), String>,
@@ -68,7 +67,6 @@ struct Work {
     searched: Option<Validity>,
     /// The state of each file and directory when it was last read.
     stamps: Vec<(PathBuf, Option<Stamp>)>,
-    presented: Vec<SiteCertificate>,
     /// Since when the server has an older certificate than its replicated files.
     outdated_since: Option<Instant>,
 }
@@ -78,8 +76,6 @@ struct Seen {
     configuration: Option<Arc<Configuration>>,
     /// Why the files cannot be used, and since when.
     problem: Option<(String, Instant)>,
-    /// The package's files that have changed since they were copied.
-    outdated: Vec<PathBuf>,
 }
 
 #[derive(PartialEq)]
@@ -89,7 +85,7 @@ struct Stamp {
 }
 
 impl ServerWatch {
-    /// If the agent has the server's ports, its certificates are presented when this returns.
+    /// If the settings name the server, its certificates are presented when this returns.
     pub fn open(settings: &Settings, presenter: Presenter) -> Arc<Self> {
         let taken = WebServer::of(settings);
         let is_taken = taken.is_some();
@@ -105,7 +101,6 @@ impl ServerWatch {
                 server: taken.or_else(earlier),
                 searched: None,
                 stamps: Vec::new(),
-                presented: Vec::new(),
                 outdated_since: None,
             }),
             seen: Mutex::default(),
@@ -149,28 +144,16 @@ impl ServerWatch {
         work.stamps = watched
             .chain(configuration.secrets())
             .chain(Renewal::sources(&self.settings))
-            .chain(
-                read.files
-                    .keys()
-                    .filter_map(|path| packaged::original_of(path)),
-            )
             .chain(self.of_caddy())
             .map(stamped)
             .collect();
-        let moved = Moved::of(&self.settings);
         if self.settings.public.is_passthrough() {
             self.present_for_maintenance(&configuration);
         }
-        let presenting = moved.map_or(Ok(()), |it| {
-            self.present(&configuration, it, &mut work.presented)
-        });
-        let copying = self
-            .keep_copy(&configuration, moved)
-            .map_err(|it| it.to_string());
-        let problem = presenting.and(copying).err();
-        let outdated = moved.map_or(Vec::new(), |moved| {
-            packaged::outdated(&configuration, moved)
-        });
+        let problem = self
+            .keep_copy(&configuration)
+            .err()
+            .map(|error| error.to_string());
         debug!(?problem, "read the web server's files");
         let mut seen = self.seen.lock();
         let since = seen
@@ -179,10 +162,9 @@ impl ServerWatch {
             .map_or_else(Instant::now, |(_, since)| since);
         // Without the server's ports, the agent does not depend on its files.
         seen.problem = problem
-            .filter(|_| self.settings.public.web_server().is_some())
+            .filter(|_| self.settings.public.server.is_some())
             .map(|it| (it, since));
         seen.configuration = Some(configuration);
-        seen.outdated = outdated;
     }
 
     /// certbot reloads only the writer's server. Another node's would go on presenting the old certificate until it expires.
@@ -248,7 +230,7 @@ impl ServerWatch {
     }
 
     pub(super) fn digests(&self) -> BTreeMap<PathBuf, blake3::Hash> {
-        let is_taken = self.settings.public.web_server().is_some();
+        let is_taken = self.settings.public.server.is_some();
         let of_app = |configuration: Arc<Configuration>| {
             let sites = configuration
                 .sites
@@ -265,40 +247,18 @@ impl ServerWatch {
         self.configuration().map_or_else(BTreeMap::new, of_app)
     }
 
-    pub(super) fn findings(&self, node: &str) -> Vec<Finding> {
+    pub(super) fn finding(&self, node: &str) -> Option<Finding> {
         let seen = self.seen.lock();
-        let Some(configuration) = seen
-            .configuration
-            .as_ref()
-            .filter(|_| self.settings.public.web_server().is_some())
-        else {
-            return Vec::new();
-        };
-        let name = configuration.server.name();
-        let lasting = seen
+        let name = seen.configuration.as_ref()?.server.name();
+        let (cause, _) = seen
             .problem
             .as_ref()
-            .filter(|(_, since)| since.elapsed() > PROBLEM_GRACE);
-        let mut findings = Vec::from_iter(lasting.map(|(cause, _)| {
-            Finding::warning(Kind::SiteUnreadable, format!("the agent on {node} cannot use the files of {name}"))
-                .cause(cause)
-                .next("correct that file, or the web server may fail at its next start. Meanwhile the proxy presents the certificates that it had before")
-        }));
-        findings.extend(seen.outdated.first().map(|file| {
-            Finding::warning(Kind::SiteUnreadable, format!("a change of {} on {node} has no effect yet", file.display()))
-                .cause("the sites include the agent's copy of that file, and an edit or an upgrade has changed one of the two")
-                .next("make the change in the original on the writer, and run `sudo basic-agent configure --public=proxy` there")
-        }));
-        findings.extend(configuration.public_listens().first().filter(|_| self.settings.public.server.is_some()).map(|(port, listen)| {
-            Finding::warning(Kind::PortTaken, format!("{name} on {node} is configured for port {port}, which belongs to the proxy"))
-                .cause("it cannot bind that port, so its next reload has no effect, and its next start fails")
-                .evidence(format!("{} has `listen {}`", listen.file.display(), listen.word(0)))
-                .next("make the change on the writer, and run `sudo basic-agent configure --public=proxy` there, which moves the port and copies the site to all hosts")
-        }));
-        findings
-            .into_iter()
-            .map(|it| it.about(node).subject("web server"))
-            .collect()
+            .filter(|(_, since)| since.elapsed() > PROBLEM_GRACE)?;
+        let fact = format!("the agent on {node} cannot use the files of {name}");
+        let finding = Finding::warning(Kind::SiteUnreadable, fact)
+            .cause(cause)
+            .next("correct that file, or the web server may fail at its next start");
+        Some(finding.about(node).subject("web server"))
     }
 
     /// Only a service can tell that the web server is its own host's, and not that of a developer's machine.
@@ -308,50 +268,6 @@ impl ServerWatch {
         let found = WebServer::on(&Vec::from_iter(own.into_iter().chain([HTTPS, HTTP])));
         let found = found.inspect_err(|error| debug!(%error, "the web server is not followed"));
         Some(found.ok()??.0)
-    }
-
-    /// A site whose new files cannot be used keeps the certificate that it had.
-    fn present(
-        &self,
-        configuration: &Configuration,
-        moved: Moved,
-        presented: &mut Vec<SiteCertificate>,
-    ) -> Result<(), String> {
-        if configuration.server.kind == WebServerKind::Caddy {
-            return Ok(());
-        } else if let Some(error) = configuration
-            .read
-            .errors
-            .first()
-            .filter(|_| !presented.is_empty())
-        {
-            return Err(error.clone());
-        }
-        let mut sites = Vec::from_iter(configuration.sites_on(HTTPS, moved));
-        sites.sort_by_key(|it| !it.site.is_default);
-        let mut outcome = Ok(());
-        let mut all = Vec::new();
-        for (files, site) in sites
-            .iter()
-            .filter_map(|it| Some((it.certificate.as_ref()?, &it.site)))
-        {
-            let read = read_certificate(files, &site.names).map_err(|it| it.to_string());
-            match read.and_then(|it| (self.presenter.check)(&it).map(|()| it)) {
-                Ok(certificate) => all.push(certificate),
-                Err(cause) => {
-                    outcome = Err(format!("{}: {cause}", files.chain[0].display()));
-                    all.extend(
-                        presented
-                            .iter()
-                            .find(|it| it.file == files.chain[0])
-                            .cloned(),
-                    );
-                }
-            }
-        }
-        (self.presenter.present)(&all);
-        *presented = all;
-        outcome
     }
 
     /// With passthrough, the agent needs the certificates only for the maintenance page. One that it cannot load is no fault.
@@ -398,7 +314,7 @@ impl ServerWatch {
             .collect()
     }
 
-    fn keep_copy(&self, configuration: &Configuration, moved: Option<Moved>) -> io::Result<()> {
+    fn keep_copy(&self, configuration: &Configuration) -> io::Result<()> {
         let path = self.settings.node.data_dir.join(SITE_FILE);
         let port = self.settings.app.url.host_port().map(|it| it.port());
         let is_entered = configuration.sites.iter().any(|it| {
@@ -407,10 +323,10 @@ impl ServerWatch {
                     .is_some_and(|port| it.site.ports.is_empty() || it.site.ports.contains(&port))
         });
         // Another host needs the web server only if the proxy's requests pass through that.
-        if self.settings.public.web_server().is_none() && !is_entered {
+        if self.settings.public.server.is_none() && !is_entered {
             return paths::if_present(paths::remove_file(&path)).map(drop);
         }
-        let site = SiteFiles::gather(configuration, &self.settings, moved)?;
+        let site = SiteFiles::gather(configuration, &self.settings)?;
         atomic::replace(&path, &serde_json::to_vec(&site)?)
     }
 }

@@ -109,7 +109,7 @@ fn describe(settings: &[String]) -> Result<Vec<String>> {
             .chain([data_dir])
             .collect(),
         is_service: true,
-        public: None,
+        is_public: false,
         is_confirmed: true,
         checks: false,
         origin: Origin::App,
