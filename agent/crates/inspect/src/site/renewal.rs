@@ -48,7 +48,10 @@ pub struct Renewal {
 struct Named {
     /// The files of those settings, and the directories that may get more.
     sources: Vec<PathBuf>,
+    /// Lines for a shell.
     commands: Vec<String>,
+    /// The programs that certbot runs from its directories for hooks.
+    hooks: Vec<PathBuf>,
     credentials: BTreeSet<PathBuf>,
     plugins: BTreeSet<String>,
     web_roots: BTreeSet<PathBuf>,
@@ -116,10 +119,7 @@ impl Named {
                 .extend(matching(&certbot.join("renewal-hooks/*")));
             // A hook there may be a link to a script elsewhere.
             for hook in matching(&certbot.join("renewal-hooks/*/*")) {
-                this.commands.extend(
-                    paths::if_present(hook.canonicalize())?
-                        .map(|script| script.display().to_string()),
-                );
+                this.hooks.extend(paths::if_present(hook.canonicalize())?);
             }
         }
         if let Some(home) = directories.get(ACME_SH) {
@@ -163,7 +163,7 @@ impl Named {
 
     /// The credentials, and the programs in the commands. Any other path in a command may be its output.
     fn files(&self) -> BTreeSet<PathBuf> {
-        let mut files = self.credentials.clone();
+        let mut candidates = self.hooks.clone();
         for command in self
             .commands
             .iter()
@@ -173,16 +173,18 @@ impl Named {
             let own = words.first().map(|name| {
                 ["/usr/local/sbin", "/usr/local/bin"].map(|top| Path::new(top).join(name))
             });
-            let paths = words
-                .iter()
-                .map(PathBuf::from)
-                .chain(own.into_iter().flatten());
-            files.extend(paths.filter(|path| {
-                path.is_absolute()
-                    && (named_file::is_script(path) || is_executable(&path.to_string_lossy()))
-            }));
+            candidates.extend(own.into_iter().flatten());
+            for word in &words {
+                // A word with a space is a path, or a command of its own, as after `sh -c`.
+                candidates.push(word.into());
+                candidates.extend(word.split_whitespace().map(PathBuf::from));
+            }
         }
-        files
+        candidates.retain(|path| {
+            path.is_absolute()
+                && (named_file::is_script(path) || is_executable(&path.to_string_lossy()))
+        });
+        self.credentials.iter().cloned().chain(candidates).collect()
     }
 }
 
@@ -219,7 +221,7 @@ pub fn assignments(text: &str) -> impl Iterator<Item = (&str, String)> {
         .filter(|line| !line.trim_start().starts_with('#'))
         .filter_map(move |line| {
             let (key, value) = line.split_once('=')?;
-            let value = value.trim().trim_matches(['\'', '"']);
+            let value = unquote(value.trim());
             (!value.is_empty()).then(|| {
                 (
                     key.trim(),
@@ -229,17 +231,64 @@ pub fn assignments(text: &str) -> impl Iterator<Item = (&str, String)> {
         })
 }
 
-/// The words of a shell command without their quotes. A path with a space is not recognised.
+/// Removes the quotes that enclose a whole value. Those around a part of it are for the shell.
+fn unquote(value: &str) -> &str {
+    let enclosed = |quote: &str| {
+        let inner = value.strip_prefix(quote)?.strip_suffix(quote)?;
+        (!inner.contains(quote)).then_some(inner)
+    };
+    ["'''", "\"\"\"", "'", "\""]
+        .into_iter()
+        .find_map(enclosed)
+        .unwrap_or(value)
+}
+
+/// The words of a shell command without their quotes. A command whose quotes do not match is split at every space.
 pub fn words(command: &str) -> Vec<String> {
-    command
-        .split_whitespace()
-        .map(|word| word.replace(['\'', '"'], ""))
-        .collect()
+    shlex::split(command).unwrap_or_else(|| {
+        command
+            .split_whitespace()
+            .map(|word| word.replace(['\'', '"'], ""))
+            .collect()
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_hook_whose_path_has_a_space_is_found() {
+        for value in [
+            r#"'"/opt/my hooks/a.sh"'"#,
+            r#""'/opt/my hooks/a.sh' --reload""#,
+            r#""/opt/my hooks/a.sh" "an argument""#,
+            r#"'''"/opt/my hooks/a.sh" 'b' >/dev/null'''"#,
+            r"/opt/my\ hooks/a.sh",
+        ] {
+            let mut named = Named::default();
+            named.add(&format!("renew_hook = {value}"));
+            assert_eq!(
+                named.files(),
+                [PathBuf::from("/opt/my hooks/a.sh")].into(),
+                "{value}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_scripts_of_a_quoted_command_are_found() {
+        let mut named = Named::default();
+        named.add("pre_hook = sh -c '/opt/a.sh now'\npost_hook = sh -c '/opt/b.sh; /opt/c.sh'");
+        let mut files = named.files();
+        files.retain(|file| !file.ends_with("sh"));
+        assert_eq!(
+            files,
+            ["/opt/a.sh", "/opt/b.sh", "/opt/c.sh"]
+                .map(PathBuf::from)
+                .into()
+        );
+    }
 
     #[test]
     fn hooks_credentials_plugins_and_web_roots_are_found() {
