@@ -18,6 +18,7 @@
 //! - `resources.rs`: the budgets of memory and file descriptors.
 //! - [`RequestTracer`] (`spans.rs`): receives the sampled requests.
 //! - `http1/`: a strict HTTP/1 parser. Pure.
+//! - [`get`]: one GET request to a server, for every check of an app or a site.
 //! - [`probe`]: active HTTP health checks of one app.
 //! - [`Proxy`] (`proxy/`): the data plane, with sockets and threads.
 //! - [`metrics`]: counters for all of the above.
@@ -35,6 +36,7 @@ mod error_page;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod gate;
+pub mod get;
 mod health;
 mod http1;
 mod load;

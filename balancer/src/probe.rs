@@ -13,20 +13,15 @@ mod results;
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
-use http::header::{ACCEPT, CONNECTION, HOST, HeaderValue, USER_AGENT};
 use http::uri::PathAndQuery;
-use http::{HeaderMap, Request, StatusCode, Uri};
-use http_body_util::BodyExt as _;
-use http_body_util::Empty;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http::{HeaderMap, StatusCode};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use results::CheckResults;
 
+use crate::get::Get;
 use crate::target::{HttpVersion, Target};
 
 /// The target, interval and thresholds of health checks.
@@ -126,6 +121,8 @@ enum CheckError {
         target: Target,
         source: std::io::Error,
     },
+    #[error("the request cannot be written: {0}")]
+    Request(#[from] http::Error),
     #[error("no HTTP response: {0}")]
     Http(#[from] hyper::Error),
     #[error("answered with status {0}")]
@@ -136,9 +133,6 @@ enum CheckError {
 
 /// What the agent's own requests have in their `User-Agent`.
 pub const PROBE_AGENT: &str = "basic-agent-probe";
-
-/// How long a check goes on reading a body that it does not need. Many apps log an error if the client leaves early.
-const BODY_TIME_MAX: Duration = Duration::from_millis(20);
 
 /// Why [`request_once`] or the check of its status failed.
 #[derive(Debug, thiserror::Error)]
@@ -327,38 +321,9 @@ async fn request(
         call::check(stream, target.scheme()).await?;
         return Ok(None);
     }
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let mut request = Request::new(Empty::<Bytes>::new());
-    *request.uri_mut() = Uri::from(config.path.clone());
-    let headers = request.headers_mut();
-    if let Ok(host) = HeaderValue::from_str(&target.host()) {
-        headers.insert(HOST, host);
-    }
-    headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
-    headers.insert(CONNECTION, HeaderValue::from_static("close"));
-    headers.insert(USER_AGENT, HeaderValue::from_static(PROBE_AGENT));
-    headers.extend(options.headers.clone());
-    let responding = async {
-        let (head, mut body) = sender.send_request(request).await?.into_parts();
-        let _ = timeout(BODY_TIME_MAX, async {
-            while let Some(Ok(_)) = body.frame().await {}
-        })
-        .await;
-        Ok(Some(http::Response::from_parts(head, ())))
-    };
-    tokio::select! {
-        response = responding => response,
-        // The connection is driven here so that it ends with the check. If it ends first, the
-        // response future reports the outcome.
-        ended = drive(connection) => match ended {},
-    }
-}
-
-/// Drives a connection and never returns. The pending request reports the outcome.
-async fn drive(connection: impl Future<Output = hyper::Result<()>>) -> std::convert::Infallible {
-    // An error here has been handed to the waiting request.
-    let _ = connection.await;
-    std::future::pending().await
+    let request = Get::new(&target.host(), config.path.as_str(), PROBE_AGENT)?;
+    let request = request.with_headers(options.headers.clone());
+    Ok(Some(request.head(stream).await?))
 }
 
 /// `interval` with ±10% jitter; `random` must be uniformly distributed.

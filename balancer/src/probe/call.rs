@@ -11,6 +11,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 
+use crate::get::drive;
 use crate::target::Stream;
 
 /// The gRPC health method. Using it as the health path selects a gRPC check.
@@ -72,6 +73,6 @@ pub(super) async fn check(stream: Box<dyn Stream>, scheme: Scheme) -> Result<(),
     };
     tokio::select! {
         responded = responded => responded,
-        ended = super::drive(connection) => match ended {},
+        ended = drive(connection) => match ended {},
     }
 }

@@ -14,7 +14,7 @@
 //! - [`names`]: the conventions of file and program names on which those rest.
 //! - [`coverage`]: which of that state, and of the inventory's, no setting covers. `findings` words that. `unmanaged`: which of those programs the agent does not run.
 //! - `inventory`: gives each place of the app's files a class. `recipes`: what is known about particular apps.
-//! - `site`: the web server, the firewall and the site's addresses. `fetch`: a request to the app.
+//! - `site`: the web server, the firewall and the site's addresses. `fetch`: the reports of the local agent.
 //! - [`periodic`]: repeats that comparison while the agent runs, after a signal or when `activity` calls for it.
 
 mod activity;

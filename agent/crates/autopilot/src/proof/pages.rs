@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use basic_agent_config::{AppUrl, Settings};
 use basic_agent_control::os::addresses;
-use basic_agent_inspect::fetch::{self, GetError, HttpResponse};
 use basic_agent_observe::logs;
 use basic_agent_wiring::settings;
 use basic_balancer::Target;
+use basic_balancer::get::{GetError, HttpResponse, get};
 use serde::{Deserialize, Serialize};
 
 /// Some apps load their code on the first request.
@@ -155,7 +155,7 @@ impl<'a> Visitor<'a> {
             .or(own)
             .unwrap_or_else(|| target.host());
         let failed = |error: GetError| format!("{} fails: {error}", request_line(name, path));
-        fetch::get_with(&target, &host, path, headers, TIMEOUT)
+        get(&target, &host, path, headers, TIMEOUT)
             .await
             .map_err(failed)
     }

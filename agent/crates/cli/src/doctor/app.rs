@@ -3,15 +3,16 @@
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::app_reason::AppReason;
+use basic_balancer::get::{GetError, HttpResponse, get};
 use basic_balancer::{HttpVersion, Target};
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 
 use super::holder::{Half, Holder};
 use super::report::Check;
 use super::running::AtApi;
 use super::{Subject, blocking};
 use basic_agent_config::{AppConfig, AppUrl, HttpUrl};
-use basic_agent_setup::fetch::{self, GetError, HttpResponse};
+use basic_agent_setup::fetch;
 use basic_agent_wiring::settings;
 
 const NAME: &str = "app";
@@ -101,7 +102,7 @@ async fn examine_at(name: &str, target: Target, url: &AppUrl, app: &AppConfig) -
         .host_port()
         .map_or_else(|| target.host(), ToString::to_string);
     let began = Instant::now();
-    let asked = fetch::get_with(
+    let asked = get(
         &target,
         &host,
         path,
@@ -114,7 +115,14 @@ async fn examine_at(name: &str, target: Target, url: &AppUrl, app: &AppConfig) -
         // An agent may not serve the configured health path, so request a path that only agents
         // have.
         Ok(response) if !response.status.is_success() => {
-            let status = fetch::get(&target, &host, "/v1/status", RESPONSE_TIMEOUT).await;
+            let status = get(
+                &target,
+                &host,
+                "/v1/status",
+                HeaderMap::new(),
+                RESPONSE_TIMEOUT,
+            )
+            .await;
             status
                 .ok()
                 .and_then(|response| fetch::understood(&response))
@@ -166,7 +174,7 @@ fn unanswered(name: &str, url: &str, error: &GetError) -> Check {
             format!("the server at {url} accepts connections but does not respond"),
             "check its log; it may be stopped or overloaded",
         ),
-        GetError::Connect { .. } | GetError::Recorded(_) | GetError::Request(_) => (
+        GetError::Connect { .. } | GetError::Request(_) => (
             format!("the server at {url} cannot be reached"),
             "correct [app] url",
         ),
@@ -237,7 +245,7 @@ fn evaluate(name: &str, url: &str, response: &HttpResponse, took: Duration) -> C
 
 #[cfg(test)]
 mod tests {
-    use http::{HeaderMap, HeaderValue};
+    use http::HeaderValue;
 
     use super::super::report::Verdict;
     use super::*;
@@ -306,10 +314,11 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().into();
         let limit = Duration::from_millis(50);
-        let silent = fetch::get(&address, "h", "/", limit).await.unwrap_err();
+        let request = || get(&address, "h", "/", HeaderMap::new(), limit);
+        let silent = request().await.unwrap_err();
         assert!(matches!(silent, GetError::TimedOut(_)), "{silent}");
         drop(listener);
-        let refused = fetch::get(&address, "h", "/", limit).await.unwrap_err();
+        let refused = request().await.unwrap_err();
         assert!(matches!(refused, GetError::Refused { .. }), "{refused}");
         let check = unanswered(NAME, "u", &refused);
         assert!(check.fact.contains("is not running"), "{check:?}");

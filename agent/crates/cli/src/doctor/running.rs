@@ -9,8 +9,9 @@ use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::members::{Member, Members};
 use basic_agent_api_types::problem::MEDIA_TYPE;
 use basic_agent_api_types::status::Status;
-use basic_agent_setup::fetch::{self, API_TIMEOUT, GetError, understood};
+use basic_agent_setup::fetch::{API_TIMEOUT, understood};
 use basic_balancer::Target;
+use basic_balancer::get::{self, GetError};
 use http::HeaderMap;
 
 use super::report::Check;
@@ -72,7 +73,7 @@ pub(super) async fn probe(listen: SocketAddr, credentials: &HeaderMap) -> AtApi 
         return AtApi::Nobody;
     };
     let (address, host) = (Target::Tcp(address), url.host_port().to_string());
-    let get = |path| fetch::get_with(&address, &host, path, credentials.clone(), API_TIMEOUT);
+    let get = |path| get::get(&address, &host, path, credentials.clone(), API_TIMEOUT);
     let mut running = match get("/v1/status").await {
         Ok(response)
             if matches!(response.status.as_u16(), 401 | 403)
@@ -192,7 +193,7 @@ fn own(running: &Running, listen: SocketAddr) -> Check {
 
 #[cfg(test)]
 mod tests {
-    use basic_agent_setup::fetch::HttpResponse;
+    use basic_balancer::get::HttpResponse;
 
     use super::*;
 

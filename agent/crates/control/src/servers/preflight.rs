@@ -7,9 +7,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::{HeaderName, Request, header};
-use http_body_util::Empty;
+use basic_balancer::get::Get;
+use http::HeaderName;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -32,12 +31,12 @@ async fn look(
     health: &HealthPath,
 ) -> Result<bool, Box<dyn std::error::Error + Send + Sync>> {
     let stream = TcpStream::connect(target).await?;
-    let request = Request::get(health.as_str())
-        .header(header::HOST, target.to_string())
-        .header(header::CONNECTION, "close")
-        .header(header::USER_AGENT, "basic-agent-preflight")
-        .body(Empty::<Bytes>::new())?;
-    let response = basic_agent_http::exchange(stream, request).await?;
+    let request = Get::new(
+        &target.to_string(),
+        health.as_str(),
+        "basic-agent-preflight",
+    )?;
+    let response = request.head(Box::new(stream)).await?;
     Ok(response.headers().contains_key(NODE_HEADER))
 }
 

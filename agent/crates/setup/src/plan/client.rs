@@ -6,6 +6,7 @@ use basic_agent_config::{AppUrl, Config};
 use basic_agent_host::facts::observe_secret;
 use basic_agent_wiring::settings;
 use basic_balancer::Target;
+use basic_balancer::get::{GetError, HttpResponse, get};
 use http::HeaderMap;
 use http::header::HOST;
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,6 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::{Result, refuse};
 use crate::Error;
-use crate::fetch::{self, GetError, HttpResponse};
 use crate::node::flag;
 
 /// Some servers load the app on its first request.
@@ -27,6 +27,11 @@ pub(crate) struct Client {
     timeout: Duration,
     runtime: Runtime,
 }
+
+/// Why a request has failed, now or when the snapshot was taken.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct NoResponse(String);
 
 /// A response as a snapshot has it.
 #[derive(Serialize, Deserialize)]
@@ -82,19 +87,20 @@ impl Client {
     }
 
     /// Within a snapshot, each path is requested once.
-    pub(crate) fn get(&self, path: &str) -> Result<HttpResponse, GetError> {
-        let mut failure = None;
+    pub(crate) fn get(&self, path: &str) -> Result<HttpResponse, NoResponse> {
         let look = || {
             Ok(self
                 .request(path)
                 .map(Recorded::of)
-                .map_err(|it| failure.insert(it).to_string()))
+                .map_err(|error| error.to_string()))
         };
         let question = format!("response {} {path}", self.name());
         match observe_secret(question, look, |it| it.map(Recorded::redacted)) {
-            Ok(Ok(recorded)) => recorded.into_response(),
-            Ok(Err(cause)) => Err(failure.unwrap_or(GetError::Recorded(cause))),
-            Err(unknown) => Err(GetError::Recorded(unknown.to_string())),
+            Ok(Ok(recorded)) => recorded
+                .into_response()
+                .map_err(|error| NoResponse(error.to_string())),
+            Ok(Err(cause)) => Err(NoResponse(cause)),
+            Err(unknown) => Err(NoResponse(unknown.to_string())),
         }
     }
 
@@ -109,7 +115,7 @@ impl Client {
         let headers = self.headers.clone();
         let name = self.host().and_then(|it| it.split(':').next());
         let named = name.map(|name| self.target.with_server_name(name));
-        self.runtime.block_on(fetch::get_with(
+        self.runtime.block_on(get(
             named.as_ref().unwrap_or(&self.target),
             &host,
             path,
@@ -119,7 +125,7 @@ impl Client {
     }
 
     /// Requests the front page. A redirect's path is requested from this app, whatever host it names.
-    pub(crate) fn front_page(&self) -> Result<HttpResponse, GetError> {
+    pub(crate) fn front_page(&self) -> Result<HttpResponse, NoResponse> {
         let first = self.get("/")?;
         let location = first
             .header("location")
@@ -161,7 +167,7 @@ impl Recorded {
         self
     }
 
-    fn into_response(self) -> Result<HttpResponse, GetError> {
+    fn into_response(self) -> Result<HttpResponse, http::Error> {
         let mut response = http::Response::builder().status(self.status);
         for (name, value) in self.headers {
             response = response.header(name, value);

@@ -9,8 +9,8 @@ use basic_agent_config::Settings;
 use basic_agent_control::os::addresses;
 use basic_agent_wiring::settings::observe_tls;
 use basic_balancer::Stream;
+use basic_balancer::get::Get;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -137,24 +137,15 @@ pub(crate) fn compare(visits: &[Visit]) -> Result<()> {
 fn request(address: SocketAddr, name: &str, has_tls: bool) -> Result<io::Result<Response>> {
     let requesting = async {
         let stream = TcpStream::connect(address).await?;
-        let (mut stream, certificate) = if has_tls {
+        let (stream, certificate) = if has_tls {
             let (stream, certificate) = observe_tls(stream, name).await?;
             (stream, Some(blake3::hash(&certificate).to_string()))
         } else {
             (Box::new(stream) as Box<dyn Stream>, None)
         };
-        let head = format!(
-            "GET / HTTP/1.1\r\nHost: {name}\r\nUser-Agent: basic-agent\r\nAccept: */*\r\nConnection: close\r\n\r\n"
-        );
-        let mut start = [0; "HTTP/1.1 200".len()];
-        let has_responded = stream.write_all(head.as_bytes()).await.is_ok()
-            && stream.flush().await.is_ok()
-            && stream.read_exact(&mut start).await.is_ok();
-        let line = String::from_utf8_lossy(&start);
-        let status = line
-            .split_once(' ')
-            .filter(|_| has_responded)
-            .and_then(|(_, code)| code.parse().ok());
+        let request = Get::new(name, "/", "basic-agent").map_err(io::Error::other)?;
+        let head = request.head(stream).await;
+        let status = head.ok().map(|head| head.status().as_u16());
         Ok(Response {
             status,
             certificate,
