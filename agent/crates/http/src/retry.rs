@@ -1,8 +1,11 @@
-//! Retry policy for any kind of delivery.
+//! Retries for any kind of delivery.
 //!
-//! Tracks the attempt count of one delivery, without a clock or IO. From an attempt's outcome and a random number
-//! it returns [`Next`]: done, retry after a delay, or fail. A transient failure ([`Failure::Passing`]) is retried
-//! up to the limit of the [`RetryPolicy`]. A permanent one ([`Failure::Lasting`]) ends the delivery immediately.
+//! [`RetryPolicy::after_failure`] decides, without a clock or IO, whether a failed attempt is repeated and when. A
+//! transient failure ([`Failure::Passing`]) is retried up to the policy's limit. A permanent one
+//! ([`Failure::Lasting`]) ends the delivery immediately.
+//!
+//! [`RetryPolicy::deliver`] is the loop around that decision, for a request that waits in memory. A caller that stores
+//! its attempts, or shares a circuit breaker between its requests, schedules the retries itself.
 //!
 //! The backoff doubles up to a maximum, to relieve an overloaded target. Up to 50% jitter is added so that
 //! simultaneous failures do not retry together. It is never subtracted, so the configured delay is a minimum.
@@ -10,6 +13,9 @@
 use std::time::Duration;
 
 use basic_os::backoff::Backoff;
+use tokio::time::sleep;
+
+use crate::Error;
 
 /// The retry limit and backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,24 +37,6 @@ pub enum Failure {
     Lasting,
 }
 
-/// What to do after an attempt.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Next {
-    /// The delivery succeeded.
-    Done,
-    /// Retry after this delay.
-    RetryAfter(Duration),
-    /// The delivery has failed for good.
-    GiveUp,
-}
-
-/// The retry state of one delivery.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Delivery {
-    policy: RetryPolicy,
-    attempts: u32,
-}
-
 impl RetryPolicy {
     /// A policy without a limit on retries.
     pub const fn unlimited(interval: Duration, longest: Duration) -> Self {
@@ -59,9 +47,42 @@ impl RetryPolicy {
         }
     }
 
+    /// Repeats `attempt` until it succeeds, the policy gives up, or the delays add up to `wait_max`. A `Retry-After`
+    /// lengthens a delay. `on_retry` gets each error that is followed by a retry.
+    pub async fn deliver<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        wait_max: Duration,
+        attempt: impl Fn() -> F,
+        on_retry: impl Fn(&Error),
+    ) -> Result<T, Error> {
+        let mut attempts = 0_u32;
+        let mut waited = Duration::ZERO;
+        loop {
+            let error = match attempt().await {
+                Err(error) if waited < wait_max => error,
+                result => return result,
+            };
+            attempts = attempts.saturating_add(1);
+            let Some(backoff) = self.after_failure(error.failure, attempts, jitter()) else {
+                return Err(error);
+            };
+            on_retry(&error);
+            let delay = backoff.max(error.retry_after);
+            sleep(delay).await;
+            waited += delay;
+        }
+    }
+
+    /// The backoff before the next attempt, or `None` if the delivery has failed for good. `attempts` includes the one
+    /// that has just failed.
+    pub fn after_failure(&self, failure: Failure, attempts: u32, random: u64) -> Option<Duration> {
+        let is_retried = failure == Failure::Passing && attempts <= self.retries;
+        is_retried.then(|| self.delay(attempts, random))
+    }
+
     /// [`RetryPolicy::delay`] with jitter from the system's random source.
     pub fn backoff(&self, retry: u32) -> Duration {
-        self.delay(retry, getrandom::u64().unwrap_or_default())
+        self.delay(retry, jitter())
     }
 
     /// The backoff before retry number `retry`, counted from 1. `random` must be uniform over all
@@ -89,32 +110,16 @@ impl Failure {
     }
 }
 
-impl Delivery {
-    /// Resumes a delivery after `attempts` earlier attempts.
-    pub fn new(policy: RetryPolicy, attempts: u32) -> Self {
-        Self { policy, attempts }
-    }
-
-    /// The number of completed attempts.
-    pub fn attempts(&self) -> u32 {
-        self.attempts
-    }
-
-    /// Records an attempt's outcome, and returns what to do next.
-    pub fn ended(&mut self, outcome: Result<(), Failure>, random: u64) -> Next {
-        self.attempts = self.attempts.saturating_add(1);
-        match outcome {
-            Ok(()) => Next::Done,
-            Err(Failure::Passing) if self.attempts <= self.policy.retries => {
-                Next::RetryAfter(self.policy.delay(self.attempts, random))
-            }
-            Err(Failure::Passing | Failure::Lasting) => Next::GiveUp,
-        }
-    }
+/// A random number for the jitter. If the system's random source fails, the backoff merely has no jitter.
+pub fn jitter() -> u64 {
+    getrandom::u64().unwrap_or(0)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+    use std::future::ready;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -127,43 +132,38 @@ mod tests {
         }
     }
 
-    /// Delivers to a target with scripted responses. Returns the number of successes, the delays
-    /// and the final result.
-    fn deliver(policy: RetryPolicy, script: &[u16]) -> (usize, Vec<Duration>, Next) {
-        let mut delivery = Delivery::new(policy, 0);
-        let (mut taken, mut delays) = (0, Vec::new());
-        for status in script {
-            let outcome = Failure::of_http_status(*status);
-            taken += usize::from(outcome.is_ok());
-            match delivery.ended(outcome, 0) {
-                Next::RetryAfter(delay) => delays.push(delay),
-                end => return (taken, delays, end),
-            }
-        }
-        panic!("the script ends before the delivery: {delays:?}");
-    }
-
-    #[test]
-    fn after_500_and_500_a_200_is_delivered_once_with_two_retries() {
-        let seconds = |seconds: &[u64]| seconds.iter().map(|s| Duration::from_secs(*s)).collect();
-        let delivered = deliver(policy(), &[500, 500, 200, 200]);
-        assert_eq!(delivered, (1, seconds(&[5, 10]), Next::Done));
-        let failed = deliver(policy(), &[503, 429, 500, 500, 200]);
-        assert_eq!(failed, (0, seconds(&[5, 10, 20]), Next::GiveUp));
-        let refused = deliver(policy(), &[500, 400, 200]);
-        assert_eq!(refused, (0, seconds(&[5]), Next::GiveUp));
-        let never = RetryPolicy {
-            retries: 0,
-            ..policy()
+    /// Delivers to a target with scripted statuses. Returns whether that has succeeded, and the number of attempts.
+    async fn deliver(retries: u32, script: &[u16]) -> (bool, usize) {
+        let policy = RetryPolicy {
+            retries,
+            interval: Duration::from_millis(1),
+            longest: Duration::ZERO,
         };
-        assert_eq!(deliver(never, &[500, 200]), (0, vec![], Next::GiveUp));
+        let attempts = Cell::new(0);
+        let attempt = || {
+            let status = script[attempts.replace(attempts.get() + 1)];
+            let outcome = Failure::of_http_status(status);
+            ready(outcome.map_err(|failure| Error::new(failure, "refused")))
+        };
+        let outcome = policy.deliver(Duration::MAX, attempt, |_| {}).await;
+        (outcome.is_ok(), attempts.get())
+    }
+
+    #[tokio::test]
+    async fn a_delivery_ends_with_a_success_a_permanent_failure_or_its_last_retry() {
+        assert_eq!(deliver(3, &[500, 500, 200, 200]).await, (true, 3));
+        assert_eq!(deliver(3, &[503, 429, 500, 500, 200]).await, (false, 4));
+        assert_eq!(deliver(3, &[500, 400, 200]).await, (false, 2));
+        assert_eq!(deliver(0, &[500, 200]).await, (false, 1));
     }
 
     #[test]
-    fn attempts_before_a_restart_count() {
-        let mut delivery = Delivery::new(policy(), 3);
-        assert_eq!(delivery.ended(Err(Failure::Passing), 0), Next::GiveUp);
-        assert_eq!(delivery.attempts(), 4);
+    fn the_backoff_doubles_until_the_retries_are_used_up() {
+        let backoffs = [1, 2, 3, 4].map(|attempts| {
+            let backoff = policy().after_failure(Failure::Passing, attempts, 0);
+            backoff.as_ref().map(Duration::as_secs)
+        });
+        assert_eq!(backoffs, [Some(5), Some(10), Some(20), None]);
     }
 
     proptest! {
@@ -191,18 +191,14 @@ mod tests {
             retries in 0u32..20, lasting_at in proptest::option::of(0usize..25), random: u64,
         ) {
             let policy = RetryPolicy { retries, ..policy() };
-            let mut delivery = Delivery::new(policy, 0);
-            let mut seen = 0;
+            let mut seen = 0_u32;
             loop {
                 let lasting = lasting_at == Some(seen as usize);
                 let failure = if lasting { Failure::Lasting } else { Failure::Passing };
-                match delivery.ended(Err(failure), random) {
-                    Next::RetryAfter(_) => seen += 1,
-                    end => {
-                        prop_assert_eq!(end, Next::GiveUp);
-                        break;
-                    }
+                if policy.after_failure(failure, seen + 1, random).is_none() {
+                    break;
                 }
+                seen += 1;
             }
             let expected = lasting_at.map_or(retries, |at| retries.min(u32::try_from(at).unwrap()));
             prop_assert_eq!(seen, expected);

@@ -16,7 +16,7 @@ use tracing::{info, warn};
 use super::confirm;
 use super::handle::Shared;
 use super::record::{Record, Status, moment};
-use super::retry::{Delivery, Failure, Next, RetryPolicy};
+use super::retry::{Failure, RetryPolicy, jitter};
 use super::table::{Id, Job};
 use basic_agent_control::records::{Batch, RecordError, System};
 
@@ -161,27 +161,19 @@ async fn retry_or_finish(
     job: &Job,
     result: Result<(), (Failure, String)>,
 ) {
-    let mut delivery = Delivery::new(policy(shared), job.record.told.attempts);
-    let (outcome, reason) = match result {
-        Ok(()) => (Ok(()), None),
-        Err((failure, reason)) => (Err(failure), Some(reason)),
+    let attempts = job.record.told.attempts.saturating_add(1);
+    let Err((failure, reason)) = result else {
+        return finish(shared, id, attempts, None).await;
     };
-    let next = delivery.ended(outcome, random());
-    let attempts = delivery.attempts();
-    match next {
-        Next::RetryAfter(delay) => {
-            let reason = reason.unwrap_or_default();
-            let record = shared
-                .table()
-                .retry(id, attempts, &reason, due(shared, delay));
-            if let Some(record) = record {
-                persist(shared, Batch::default().put(System::Tasks, id, &record)).await;
-            }
-        }
-        Next::Done | Next::GiveUp => {
-            let error = reason.map(|reason| explain_failure(shared, id, reason));
-            finish(shared, id, attempts, error.as_deref()).await;
-        }
+    let Some(delay) = policy(shared).after_failure(failure, attempts, jitter()) else {
+        let error = explain_failure(shared, id, reason);
+        return finish(shared, id, attempts, Some(&error)).await;
+    };
+    let record = shared
+        .table()
+        .retry(id, attempts, &reason, due(shared, delay));
+    if let Some(record) = record {
+        persist(shared, Batch::default().put(System::Tasks, id, &record)).await;
     }
 }
 
@@ -220,7 +212,7 @@ async fn finish(shared: &Shared, id: &Id, attempts: u32, error: Option<&str>) {
 
 fn defer(shared: &Shared, id: &Id, reason: &str) {
     let times = shared.table().held_up(id);
-    let delay = policy(shared).delay(times + 1, random());
+    let delay = policy(shared).backoff(times + 1);
     shared.table().hold_up(id, reason, due(shared, delay));
 }
 
@@ -298,11 +290,6 @@ fn policy(shared: &Shared) -> RetryPolicy {
 fn due(shared: &Shared, delay: Duration) -> (Duration, String) {
     let at = moment(SystemTime::now() + delay);
     (shared.began.elapsed() + delay, at)
-}
-
-/// If the random source fails, the backoff merely has no jitter.
-fn random() -> u64 {
-    getrandom::u64().unwrap_or(0)
 }
 
 #[cfg(test)]

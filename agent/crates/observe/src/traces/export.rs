@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use basic_agent_config::PrivateUrl;
-use basic_agent_http::retry::{Failure, RetryPolicy};
+use basic_agent_http::retry::RetryPolicy;
 use basic_agent_http::{Client, Url};
 use basic_balancer::RequestSpan;
 use opentelemetry::KeyValue;
@@ -151,8 +151,7 @@ struct Transport {
 #[async_trait]
 impl HttpClient for Transport {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let mut attempts = 0;
-        loop {
+        let post = || async {
             let post = self
                 .client
                 .request(http::Method::POST, self.url.clone())
@@ -160,13 +159,9 @@ impl HttpClient for Transport {
                 .body(request.body().clone());
             let result = self.client.fetch(post, RESPONSE_BYTES_MAX).await;
             *self.status.error.lock() = result.as_ref().err().map(ToString::to_string);
-            attempts += 1;
-            match result {
-                Err(error) if error.failure == Failure::Passing && attempts <= RETRY.retries => {
-                    sleep(RETRY.backoff(attempts).max(error.retry_after)).await;
-                }
-                result => return Ok(Response::new(result?)),
-            }
-        }
+            result
+        };
+        let body = RETRY.deliver(Duration::MAX, post, |_| {}).await?;
+        Ok(Response::new(body))
     }
 }

@@ -6,13 +6,12 @@
 use std::time::Duration;
 
 use basic_agent_config::WebhookUrl;
-use basic_agent_http::retry::{Failure, RetryPolicy};
+use basic_agent_http::retry::RetryPolicy;
 use basic_agent_http::system_roots::NoRoots;
 use basic_agent_http::{Client, SetupError, Url};
 use http::Method;
 use http::header::CONTENT_TYPE;
 use rustls::pki_types::InvalidDnsNameError;
-use tokio::time::sleep;
 
 use super::payload::Payload;
 
@@ -78,24 +77,17 @@ impl Webhook {
         payload: &Payload,
         retrying: impl Fn(&WebhookError),
     ) -> Result<(), WebhookError> {
-        let (mut retry, mut waited) = (0, Duration::ZERO);
-        loop {
+        let post = || {
             let request = self
                 .client
                 .request(Method::POST, self.url.clone())
                 .header(CONTENT_TYPE, "application/json")
                 .header("basic-event-id", &payload.event_id)
                 .body(payload.body.clone());
-            let error = match self.client.send(request).await {
-                Err(error) if error.failure == Failure::Passing && waited < self.retry_for => error,
-                done => return done.map(drop),
-            };
-            retrying(&error);
-            retry += 1;
-            let delay = self.retry.backoff(retry).max(error.retry_after);
-            sleep(delay).await;
-            waited += delay;
-        }
+            self.client.send(request)
+        };
+        self.retry.deliver(self.retry_for, post, retrying).await?;
+        Ok(())
     }
 }
 
