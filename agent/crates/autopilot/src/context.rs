@@ -17,13 +17,13 @@ use basic_agent_config::{
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::records::Records;
 use basic_agent_rollout::files::parse_env;
+use basic_agent_rollout::responses::Responses;
 use basic_balancer::Target;
 use basic_primary::Primary;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use crate::error_rate::Responses;
 use crate::probing::diagnosis::Blame;
 use crate::process::{Lease, Options, User};
 use crate::proxies::Proxies;

@@ -7,92 +7,21 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_balancer::{Balancer, EndpointSnapshot};
+use basic_agent_rollout::responses::Responses;
+use basic_balancer::Balancer;
 use basic_os::pace;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The finding needs `BAD_INTERVALS` among the last `INTERVALS`, and no good one.
 const INTERVALS: usize = 4;
 const BAD_INTERVALS: usize = 3;
-/// A smaller share of 5xx responses is normal for many apps.
-const PERCENT_MIN: u64 = 5;
-/// Fewer errors than this may be chance, unless they are all that there is.
-const ERRORS_MIN: u64 = 3;
-
-/// A count of responses.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Responses {
-    pub(crate) all: u64,
-    pub(crate) errors: u64,
-}
 
 /// What this node's proxy has seen lately.
 #[derive(Debug)]
 pub struct ErrorRate {
     node: String,
     recent: Mutex<VecDeque<Responses>>,
-}
-
-impl Responses {
-    pub(crate) fn of(endpoint: &EndpointSnapshot) -> Self {
-        Self {
-            all: endpoint.answered,
-            errors: endpoint.errors,
-        }
-    }
-
-    pub(crate) fn plus(self, other: Self) -> Self {
-        Self {
-            all: self.all.saturating_add(other.all),
-            errors: self.errors.saturating_add(other.errors),
-        }
-    }
-
-    pub(crate) fn since(self, earlier: Self) -> Self {
-        Self {
-            all: self.all.saturating_sub(earlier.all),
-            errors: self.errors.saturating_sub(earlier.errors),
-        }
-    }
-
-    /// Whether there are more errors than chance explains.
-    pub(crate) fn has_many_errors(self) -> bool {
-        self.errors >= ERRORS_MIN
-    }
-
-    /// Whether more of them are errors than is normal for an app.
-    pub(crate) fn are_failing(self) -> bool {
-        self.has_many_errors() && self.percent() >= PERCENT_MIN
-    }
-
-    /// The one with the greater share of errors.
-    pub(crate) fn worse(self, other: Self) -> Self {
-        std::cmp::max_by_key(self, other, |it| it.percent())
-    }
-
-    /// Judges the responses of a new version by those of the old one.
-    pub(crate) fn compare_with(self, before: Self) -> Result<(), String> {
-        if !self.is_worse_than(before) {
-            return Ok(());
-        }
-        Err(format!(
-            "{} of the new version's {} responses were 5xx, against {} of {} before",
-            self.errors, self.all, before.errors, before.all
-        ))
-    }
-
-    /// Whether clearly more of these failed than of `before`.
-    fn is_worse_than(self, before: Self) -> bool {
-        let is_evidence = self.errors >= ERRORS_MIN.min(self.all);
-        let usual = before.percent();
-        is_evidence && self.percent() >= usual + PERCENT_MIN.max(usual / 2)
-    }
-
-    fn percent(self) -> u64 {
-        self.errors.saturating_mul(100) / self.all.max(1)
-    }
 }
 
 impl ErrorRate {
@@ -123,7 +52,10 @@ impl ErrorRate {
 /// The sum of the intervals, if their errors have lasted.
 fn lasting(recent: &VecDeque<Responses>) -> Option<Responses> {
     let used = recent.iter().filter(|it| it.all > 0);
-    let bad = Vec::from_iter(used.take_while(|it| it.percent() >= PERCENT_MIN).copied());
+    let bad = Vec::from_iter(
+        used.take_while(|interval| interval.has_high_error_rate())
+            .copied(),
+    );
     (bad.len() >= BAD_INTERVALS)
         .then(|| bad.into_iter().fold(Responses::default(), Responses::plus))
 }
@@ -162,17 +94,6 @@ mod tests {
 
     fn count(errors: u64, all: u64) -> Responses {
         Responses { all, errors }
-    }
-
-    #[test]
-    fn a_new_version_is_judged_against_the_old() {
-        assert!(count(3, 10).is_worse_than(count(0, 0)));
-        assert!(count(1, 1).is_worse_than(count(0, 50)));
-        assert!(count(50, 100).is_worse_than(count(10, 100)));
-        assert!(!count(0, 0).is_worse_than(count(0, 0)));
-        assert!(!count(2, 10).is_worse_than(count(0, 50)));
-        assert!(!count(12, 100).is_worse_than(count(10, 100)));
-        assert!(!count(100, 100).is_worse_than(count(100, 100)));
     }
 
     #[test]

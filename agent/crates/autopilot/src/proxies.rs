@@ -7,6 +7,7 @@ use std::future::ready;
 use std::time::{Duration, Instant};
 
 use basic_agent_control::rpc::Rpc;
+use basic_agent_rollout::responses::Responses;
 use basic_agent_wiring::health;
 use basic_balancer::{Admission, Balancer, EndpointId, EndpointSnapshot};
 use basic_membership::Cluster;
@@ -16,7 +17,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use crate::CALL_TIMEOUT;
-use crate::error_rate::Responses;
 
 /// How long an app on the writer may finish its requests before it is stopped. All new ones wait meanwhile, and a
 /// WebSocket never finishes.

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use basic_agent_api_types::autopilot::Phase;
 use basic_agent_config::Settings;
+use basic_agent_rollout::responses::Responses;
 use basic_os::paths;
 use rustix::fs::OFlags;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use crate::error_rate::Responses;
 use crate::proof::pages::Visitor;
 use crate::site::SiteWatch;
 use crate::supervisor::Supervisor;

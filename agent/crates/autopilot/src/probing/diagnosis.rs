@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition, Symptom};
+use basic_agent_rollout::responses::Responses;
 
-use crate::error_rate::Responses;
 use crate::life_cycle::FAILURE_MEMORY;
 
 /// The visitors' responses of this many examinations count.

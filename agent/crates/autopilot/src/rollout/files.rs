@@ -7,6 +7,7 @@ use basic_agent_api_types::autopilot::ProcessState;
 use basic_agent_api_types::candidacy::Duty;
 use basic_agent_control::operations::Actor;
 use basic_agent_rollout::files::RestartFailure;
+use basic_agent_rollout::responses::Responses;
 use futures_util::FutureExt as _;
 use tokio::time::sleep;
 
@@ -14,7 +15,6 @@ use super::driver::Driver;
 use super::machine::{Action, CallError, Event, Kind, Machine, Plan};
 use super::turns::Turn;
 use super::{Cover, POLL_INTERVAL, Purpose, Rollouts};
-use crate::error_rate::Responses;
 use crate::proxies::Tally;
 
 impl Rollouts {

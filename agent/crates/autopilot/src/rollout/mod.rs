@@ -30,6 +30,7 @@ use std::time::Duration;
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
+use basic_agent_rollout::responses::Responses;
 use basic_agent_wiring::reload::Reloader;
 use basic_agent_wiring::writer::Writer;
 use basic_membership::{Cluster, Member};
@@ -67,7 +68,7 @@ pub struct Rollouts {
     /// Each rollout other than a deployment holds a clone while it is at work here.
     entries: Arc<()>,
     /// How the app responded before a shared file was replaced. A node applies one file at a time.
-    file_baseline: parking_lot::Mutex<crate::error_rate::Responses>,
+    file_baseline: parking_lot::Mutex<Responses>,
     /// Held while changed services are applied. It keeps the last failure for `configure`.
     settings_failure: tokio::sync::Mutex<Option<String>>,
 }

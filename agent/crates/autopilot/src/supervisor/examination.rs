@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::Phase;
 use basic_agent_api_types::candidacy::{ConditionKind, Symptom};
+use basic_agent_rollout::responses::Responses;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
 use super::Supervisor;
-use crate::error_rate::Responses;
 use crate::probing::diagnosis::{Blame, Diagnosis, Evidence};
 use crate::proxies::Tally;
 use crate::service::Service;

@@ -17,15 +17,13 @@ use basic_balancer::Balancer;
 use tracing::warn;
 
 use super::{CALL_TIMEOUT, FileError, FileId, Files};
+use crate::responses::{Baseline, Responses};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Samples over which a release is judged.
 const WINDOW: usize = 30;
 /// Consecutive unhealthy samples that abort a release.
 const UNHEALTHY_MIN: usize = 3;
-/// Errors needed to abort a release, and by how much their rate must exceed twice the baseline.
-const ERRORS_MIN: u64 = 5;
-const ERROR_RATE_MARGIN: f64 = 0.03;
 
 /// The state of the nodes at one moment.
 type Sample = HashMap<String, Reading>;
@@ -42,8 +40,7 @@ struct Watch {
 #[derive(Clone, Copy, Default)]
 struct Reading {
     unhealthy: bool,
-    responses: u64,
-    errors: u64,
+    responses: Responses,
 }
 
 impl Files {
@@ -242,7 +239,7 @@ impl Files {
             let reading = sample
                 .entry(endpoint.endpoint.id.as_str().to_owned())
                 .or_default();
-            (reading.responses, reading.errors) = (endpoint.answered, endpoint.errors);
+            reading.responses = Responses::of(&endpoint);
         }
         sample
     }
@@ -261,20 +258,15 @@ fn judge(node: &str, gray: &[String], window: &VecDeque<Sample>) -> Option<Strin
     }
     let (newest, oldest) = (window.front()?, window.back()?);
     let traffic = |node: &str| {
-        let (now, then) = (read(newest, node), read(oldest, node));
-        (
-            now.errors.saturating_sub(then.errors),
-            now.responses.saturating_sub(then.responses),
-        )
+        read(newest, node)
+            .responses
+            .since(read(oldest, node).responses)
     };
     let others = newest
         .keys()
         .filter(|other| !gray.contains(other))
-        .map(|other| traffic(other));
-    let baseline = others.fold((0, 0), |sum, each| (sum.0 + each.0, sum.1 + each.1));
-    let rate = |(errors, responses): (u64, u64)| errors as f64 / responses.max(1) as f64;
-    let own @ (errors, responses) = traffic(node);
-    (errors >= ERRORS_MIN && rate(own) > 2.0 * rate(baseline) + ERROR_RATE_MARGIN).then(|| {
-        format!("{node}: {errors} of {responses} responses were errors, against {} of {} on other nodes", baseline.0, baseline.1)
-    })
+        .map(|other| traffic(other))
+        .fold(Responses::default(), Responses::plus);
+    let evidence = traffic(node).regression(Baseline::OtherNodes(others))?;
+    Some(format!("{node}: {evidence}"))
 }

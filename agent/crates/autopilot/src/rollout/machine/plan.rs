@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::error_rate::Responses;
+use basic_agent_rollout::responses::Responses;
+
 use crate::rollout::protocol::Step;
 
 /// What a rollout brings to the nodes.

@@ -164,7 +164,7 @@ mod tests {
     fn a_node_that_is_cut_off_during_its_withdrawal_is_no_fallback() {
         let plan = Plan {
             kind: super::super::plan::Kind::Deployment,
-            baseline: crate::error_rate::Responses::default(),
+            baseline: basic_agent_rollout::responses::Responses::default(),
             nodes: vec!["updated".into(), "silent".into()],
             is_app_on_writer: true,
             migration: Migration::None,

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::Phase;
 use basic_agent_api_types::condition::{Condition, Observer};
+use basic_agent_rollout::responses::{Baseline, Responses};
 
 use super::disturbance::Disturbance;
 use super::plan::{Kind, Plan};
 use super::view::{Seen, View};
 use super::{HANDOVER_TIMEOUT, SILENCE_MAX};
-use crate::error_rate::Responses;
 
 /// How much longer a shared file is watched while there are too few responses to judge it. Held visitors need a moment.
 const RESPONSES_WAIT: Duration = Duration::from_secs(1);
@@ -161,7 +161,8 @@ impl Trial {
     }
 
     pub(super) fn judge_responses(&self) -> Result<(), String> {
-        self.responses.compare_with(self.baseline)
+        let regression = self.responses.regression(Baseline::Before(self.baseline));
+        regression.map_or(Ok(()), Err)
     }
 
     /// The old version's errors stop counting once the new one runs, which may cause them. A pause may last for hours,

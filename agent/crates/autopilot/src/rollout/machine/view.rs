@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use basic_agent_api_types::autopilot::ServiceProcess;
+use basic_agent_rollout::responses::Responses;
 
-use crate::error_rate::Responses;
 use crate::rollout::protocol::Fitness;
 
 #[derive(Clone, Debug)]

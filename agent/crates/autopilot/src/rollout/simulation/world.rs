@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::candidacy::{Duty, Rank, candidacy};
 use basic_agent_api_types::deploy::{Deployment, DeploymentState};
+use basic_agent_rollout::responses::Responses;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -14,7 +15,6 @@ use super::files::Versions;
 use super::host::{Caller, Code, Effect, Host, Others, START_TIMEOUT};
 use crate::deploy::admission::{Candidate, Response, admit};
 use crate::deploy::history;
-use crate::error_rate::Responses;
 use crate::rollout::machine::{Action, CallError, Event, Machine, Migration, Plan, Seen, View};
 use crate::rollout::protocol::{Decision, Request, Step};
 use crate::rollout::{Cover, Kind};
