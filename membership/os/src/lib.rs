@@ -10,6 +10,7 @@
 //! - `saved`: copies of data that the agent has replaced.
 //! - `backoff`: the delay between attempts. `pace`: the timing of periodic work, and `meter`: what each task costs.
 //! - `text`: files with keys and secrets, as editors save them.
+//! - `causes`: an error with its sources, as text.
 //! - `version`: the version of the running program.
 //!
 //! It depends on none of our crates, and knows nothing of the cluster or the configuration. The tests in `boundary`
@@ -21,6 +22,7 @@ pub mod backoff;
 #[cfg(test)]
 mod boundary;
 pub mod capabilities;
+pub mod causes;
 mod credentials;
 pub mod journal;
 pub mod lines;

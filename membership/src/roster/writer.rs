@@ -7,10 +7,10 @@
 //! more at shutdown. A failed write is logged once and retried. An unreadable file is never
 //! overwritten; the roster then stays in memory.
 
-use std::error::Error;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use basic_os::causes::with_causes;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::Instant;
 use tracing::{error, info, warn};
@@ -41,7 +41,7 @@ impl RosterWriter {
     pub(crate) fn open(path: PathBuf, cluster: ClusterName) -> (RosterWriter, Roster) {
         let mut problem = None;
         let roster = store::load(&path, &cluster).unwrap_or_else(|error| {
-            warn!(error = describe(&error), "continuing without a roster");
+            warn!(error = with_causes(&error), "continuing without a roster");
             problem = Some(error);
             Roster::default()
         });
@@ -95,7 +95,7 @@ impl RosterWriter {
 
     /// A description of the problem with the file, if any.
     pub(crate) fn problem(&self) -> Option<String> {
-        self.problem.as_ref().map(describe)
+        self.problem.as_ref().map(|error| with_causes(error))
     }
 
     /// Waits for the write in progress, and logs the first failure or a recovery.
@@ -113,7 +113,7 @@ impl RosterWriter {
             Ok(Err(error)) => {
                 if !self.writing_failed() {
                     error!(
-                        error = describe(&error),
+                        error = with_causes(&error),
                         "cannot write the roster; retrying"
                     );
                 }
@@ -130,14 +130,6 @@ impl RosterWriter {
 
     fn writing_failed(&self) -> bool {
         matches!(self.problem, Some(RosterError::Write { .. }))
-    }
-}
-
-/// The error and its sources in one line.
-fn describe(error: &RosterError) -> String {
-    match error.source() {
-        Some(source) => format!("{error}: {source}"),
-        None => error.to_string(),
     }
 }
 

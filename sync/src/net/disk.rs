@@ -13,10 +13,10 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+use basic_os::causes::with_causes;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::driver::chain;
 use crate::storage::StoreError;
 
 /// The health of the store's disk.
@@ -103,7 +103,7 @@ impl Disk {
                 StoreError::Io(error) => matches!(error.kind(), StorageFull | QuotaExceeded),
                 other => matches!(other, StoreError::Full(_)),
             },
-            reason: chain(error),
+            reason: with_causes(error),
             since: since.unwrap_or(now),
             last: now,
         });

@@ -34,6 +34,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use basic_os::causes::with_causes;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::task::yield_now;
@@ -421,14 +422,14 @@ impl Driver {
                 .into_iter()
                 .for_each(|output| self.output(turn, output)),
             Err(error) => {
-                warn!(error = %chain(&error), "a snapshot for a peer cannot be read; the peer will retry");
+                warn!(error = %with_causes(&error), "a snapshot for a peer cannot be read; the peer will retry");
             }
         }
     }
 
     fn failed(&self, turn: &mut LoopState, batch: &Batch, error: &StoreError) {
         if self.disk.failed(error) {
-            error!(error = %chain(error), "the store failed; writes are refused until it recovers");
+            error!(error = %with_causes(error), "the store failed; writes are refused until it recovers");
         }
         for id in &batch.writes {
             if let Some(reply) = turn.replies.remove(id) {
@@ -441,7 +442,7 @@ impl Driver {
         }
         for id in &batch.repairs {
             if let Some(reply) = turn.repair_replies.remove(id) {
-                let _ = reply.send(Err(chain(error)));
+                let _ = reply.send(Err(with_causes(error)));
             }
         }
     }
@@ -614,16 +615,4 @@ fn is_about_a_link(input: &Input) -> bool {
         input,
         Input::LinkUp(_) | Input::LinkDown(_) | Input::Peers(_)
     )
-}
-
-/// An error with its causes in one line.
-pub(super) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
 }

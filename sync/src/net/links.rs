@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_os::backoff::Backoff;
+use basic_os::causes::with_causes;
 use basic_os::meter;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -477,7 +478,7 @@ impl LaneTask {
 
     fn record_down(&self, error: &io::Error) {
         let mut status = self.status.lock();
-        let text = super::driver::chain(error);
+        let text = with_causes(error);
         let news = status.up || status.last_error.as_deref() != Some(text.as_str());
         if std::mem::replace(&mut status.up, false) {
             status.since = SystemTime::now();

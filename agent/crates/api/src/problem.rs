@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use basic_agent_api_types::access::public_name;
 use basic_agent_api_types::problem::{MEDIA_TYPE, ProblemDetails, default_code};
 use basic_agent_control::records::RecordError;
+use basic_os::causes::with_causes;
 use basic_sync::model::Key;
 use basic_sync::model::document::Revision;
 use basic_sync::net::{ReadError, WriteError};
@@ -78,12 +79,7 @@ impl Problem {
 
     /// Something failed that is not the client's fault. The reason goes to the log.
     pub(super) fn internal(error: &dyn std::error::Error) -> Self {
-        let mut reason = error.to_string();
-        let mut source = error.source();
-        while let Some(cause) = source {
-            reason = format!("{reason}: {cause}");
-            source = cause.source();
-        }
+        let reason = with_causes(error);
         tracing::error!(%reason, "a request failed");
         Self::new(
             StatusCode::INTERNAL_SERVER_ERROR,

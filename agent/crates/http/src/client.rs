@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use basic_os::causes::root_cause;
 use bytes::Bytes;
 use http::header::RETRY_AFTER;
 use http::{Method, StatusCode};
@@ -149,10 +150,7 @@ impl Client {
 
     fn failed(&self, error: reqwest::Error) -> Error {
         let (error, target) = (error.without_url(), &self.target);
-        let mut cause: &dyn std::error::Error = &error;
-        while let Some(source) = cause.source() {
-            cause = source;
-        }
+        let cause = root_cause(&error);
         let message = if error.is_timeout() {
             format!(
                 "{target} did not respond within {}",

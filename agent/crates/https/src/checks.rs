@@ -4,10 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use basic_os::causes::with_causes;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
-use crate::describe;
 use crate::duty::Acme;
 use crate::ports::try_bind;
 
@@ -82,7 +82,7 @@ impl Acme {
         self.authority
             .client()
             .map(drop)
-            .map_err(|error| describe(&error))
+            .map_err(|error| with_causes(&error))
     }
 }
 

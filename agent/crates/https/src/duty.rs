@@ -16,6 +16,7 @@ use basic_agent_control::owner;
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_membership::{Cluster, NodeId};
+use basic_os::causes::with_causes;
 use basic_os::pace;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -30,7 +31,7 @@ use crate::resolver::{Resolver, Usable};
 use crate::store::{Added, Attempt, Issued, Progress, Store, StoreError};
 use crate::survey::{SERVED, Survey};
 use crate::transport::Authority;
-use crate::{CALL_TIMEOUT, describe, schedule};
+use crate::{CALL_TIMEOUT, schedule};
 
 const STANDING: &str = "acme.standing.1";
 const AWAIT_CHALLENGE: &str = "acme.await-challenge.1";
@@ -181,7 +182,7 @@ impl Acme {
             *self.state.lock() = State::Idle;
             for domain in &self.ordered_domains() {
                 if let Err(error) = self.order_if_due(domain).await {
-                    let error = describe(&error);
+                    let error = with_causes(&error);
                     warn!(
                         domain,
                         error, "cannot store the state of a certificate order"
@@ -300,7 +301,7 @@ impl Acme {
             match self.store.added() {
                 Ok(added) => drop(self.added.send_replace(added)),
                 Err(error) => warn!(
-                    error = describe(&error),
+                    error = with_causes(&error),
                     "cannot read the cluster's domains"
                 ),
             }
@@ -312,7 +313,7 @@ impl Acme {
             let Some(stored) = self.store.best(domain).transpose() else {
                 continue;
             };
-            let stored = stored.map_err(|error| describe(&error));
+            let stored = stored.map_err(|error| with_causes(&error));
             if loaded.get(domain) != Some(&stored) {
                 let served = stored.and_then(|issued| self.serve(domain, issued));
                 loaded.insert(domain.clone(), served);
@@ -327,8 +328,9 @@ impl Acme {
         let key = self
             .store
             .decrypt(&issued.key)
-            .map_err(|error| describe(&error))?;
-        let usable = Usable::new(domain, &issued.chain, key).map_err(|error| describe(&error))?;
+            .map_err(|error| with_causes(&error))?;
+        let usable =
+            Usable::new(domain, &issued.chain, key).map_err(|error| with_causes(&error))?;
         self.resolver.serve(domain, &usable);
         info!(
             domain,

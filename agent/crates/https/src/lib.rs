@@ -39,9 +39,3 @@ pub use transport::{Authority, AuthorityError};
 
 /// How long another agent may take to respond, or to receive a record.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// An error with its causes, on one line.
-fn describe(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    Vec::from_iter(causes.map(ToString::to_string)).join(": ")
-}

@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::{millis, rfc3339};
+use basic_os::causes::with_causes;
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier, NewAccount,
     NewOrder, Order, OrderStatus, Problem, RetryPolicy,
@@ -13,10 +14,10 @@ use instant_acme::{
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 
 use crate::duty::Acme;
+use crate::renewal;
 use crate::resolver::Usable;
 use crate::schedule::Failure;
 use crate::store::{Attempt, OpenOrder, StoreError};
-use crate::{describe, renewal};
 
 const POLLING: RetryPolicy = RetryPolicy::new()
     .initial_delay(Duration::from_millis(500))
@@ -247,7 +248,7 @@ impl From<Error> for Failure {
 
 impl From<StoreError> for Failure {
     fn from(error: StoreError) -> Self {
-        Self::outage(describe(&error))
+        Self::outage(with_causes(&error))
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use basic_agent_config::HttpsConfig;
 use basic_agent_http::{Client, SetupError, Url};
 use basic_agent_peer::{CertificateFileError, read_roots};
+use basic_os::causes::with_causes;
 use bytes::Bytes;
 use http::header::{RETRY_AFTER, USER_AGENT};
 use http::{HeaderMap, Request, Response, StatusCode};
@@ -19,7 +20,6 @@ use instant_acme::{
 };
 use rustls::RootCertStore;
 
-use crate::describe;
 use crate::schedule::{Failure, RETRY_AFTER_MAX};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -102,12 +102,12 @@ impl Authority {
     async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Failure> {
         let client = self
             .client()
-            .map_err(|error| Failure::outage(describe(&error)))?;
+            .map_err(|error| Failure::outage(with_causes(&error)))?;
         let target = client.target();
         let failed = |error: &dyn std::error::Error| {
             Failure::outage(format!(
                 "the request to {target} failed: {}",
-                describe(error)
+                with_causes(error)
             ))
         };
         let (mut head, body) = request.into_parts();

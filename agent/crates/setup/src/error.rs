@@ -64,9 +64,7 @@ impl Error {
 
     /// Its message, and those of its sources.
     pub(crate) fn with_causes(&self) -> String {
-        let first: &dyn std::error::Error = self;
-        let chain = std::iter::successors(Some(first), |it| it.source());
-        Vec::from_iter(chain.map(ToString::to_string)).join(": ")
+        basic_os::causes::with_causes(self)
     }
 }
 

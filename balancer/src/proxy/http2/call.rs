@@ -12,6 +12,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use basic_os::causes::with_causes;
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderValue, Request, Response, Uri, request, response};
 use hyper::body::Incoming;
@@ -188,7 +189,7 @@ impl Call<'_> {
                 } else {
                     FailureKind::Reset
                 };
-                Err(failed(kind, !is_unseen, reused, error_chain(&error)))
+                Err(failed(kind, !is_unseen, reused, with_causes(&error)))
             }
             Ok(Err(Interrupt::Overdue)) => {
                 let error = format!("no response in {limit:?}");
@@ -252,14 +253,6 @@ fn is_refused(error: &(dyn Error + 'static)) -> bool {
         // Only unprocessed streams fail with the `GOAWAY` error.
         Some(error) => error.is_remote() && error.is_go_away(),
         None => error.source().is_some_and(is_refused),
-    }
-}
-
-/// Formats an error with its chain of sources.
-fn error_chain(error: &dyn Error) -> String {
-    match error.source() {
-        Some(cause) => format!("{error}: {}", error_chain(cause)),
-        None => error.to_string(),
     }
 }
 

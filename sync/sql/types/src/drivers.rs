@@ -1,5 +1,6 @@
 //! Translates the errors of the database drivers.
 
+use basic_os::causes::root_cause;
 use rusqlite::ErrorCode;
 
 use crate::error::{Code, Error};
@@ -7,11 +8,7 @@ use crate::error::{Code, Error};
 impl From<mysql_async::Error> for Error {
     fn from(error: mysql_async::Error) -> Self {
         let mysql_async::Error::Server(error) = error else {
-            let mut cause: &dyn std::error::Error = &error;
-            while let Some(source) = cause.source() {
-                cause = source;
-            }
-            let message = cause.to_string();
+            let message = root_cause(&error);
             let code = if message.contains("too large") {
                 Code::TooLarge
             } else {

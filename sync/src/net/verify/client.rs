@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use basic_os::causes::with_causes;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
@@ -31,7 +32,7 @@ pub(super) async fn connect(
     let connected = timeout(RESPONSE_TIMEOUT, greet(connector, greeting, peer)).await;
     match connected {
         Ok(Ok(stream)) => Ok(Client::Connection(stream)),
-        Ok(Err(error)) => Err(super::super::driver::chain(&error)),
+        Ok(Err(error)) => Err(with_causes(&error)),
         Err(_) => Err("it does not respond".to_owned()),
     }
 }
@@ -61,7 +62,7 @@ impl Client {
             Self::Connection(stream) => {
                 match timeout(RESPONSE_TIMEOUT, round_trip(stream, request)).await {
                     Ok(Ok(response)) => response,
-                    Ok(Err(error)) => return Err(super::super::driver::chain(&error)),
+                    Ok(Err(error)) => return Err(with_causes(&error)),
                     Err(_) => return Err("it does not respond".to_owned()),
                 }
             }

@@ -4,13 +4,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_os::causes::with_causes;
 use bytes::Bytes;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::super::Stream;
-use super::super::driver::{Command, chain};
+use super::super::driver::Command;
 use super::super::incoming::{invalid, read_body, read_length, silent};
 use crate::codec::{self, FRAME_BYTES_MAX};
 use crate::model::Timestamp;
@@ -51,7 +52,7 @@ impl Responder {
     /// describes a failed read.
     pub(super) fn floor(&self) -> Result<Timestamp, String> {
         let settlement = storage::read(&*self.storage, storage::settlement);
-        Ok(settlement.map_err(|error| chain(&error))?.floor)
+        Ok(settlement.map_err(|error| with_causes(&error))?.floor)
     }
 
     /// Serves a peer's requests until it disconnects.
@@ -95,7 +96,7 @@ impl Responder {
         let read = tokio::task::spawn_blocking(move || read(&*storage, request));
         match read.await {
             Ok(Ok(response)) => response,
-            Ok(Err(error)) => Answer::Failed(chain(&error)),
+            Ok(Err(error)) => Answer::Failed(with_causes(&error)),
             Err(_) => Answer::Failed("the read task ended early".to_owned()),
         }
     }
@@ -121,7 +122,7 @@ impl Responder {
         let cut = tokio::task::spawn_blocking(move || cut(&*storage, from));
         match cut.await {
             Ok(Ok(cut)) => Ok(cut),
-            Ok(Err(error)) => Err(Answer::Failed(chain(&error))),
+            Ok(Err(error)) => Err(Answer::Failed(with_causes(&error))),
             Err(_) => Err(Answer::Failed("the read task ended early".to_owned())),
         }
     }

@@ -8,6 +8,7 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use basic_os::causes::with_causes;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
@@ -172,7 +173,7 @@ fn evaluate_running(address: SocketAddr, local: bool, probed: &Probe, running: &
                     "test it from another node; this agent cannot check it without other members",
                 ),
             };
-            check.seen(seeds::described(error))
+            check.seen(with_causes(error))
         }
     }
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 use basic_agent_api_types::proxy::Proxy;
 use basic_agent_config::{RunOn, WITNESS_LABEL};
 use basic_balancer::Strategy;
+use basic_os::causes::with_causes;
 use basic_sql::Topology;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::report::Check;
-use super::seeds::described;
 use super::{CONNECT_MAX, Subject};
 
 const NAME: &str = "round trip";
@@ -40,7 +40,7 @@ pub(super) async fn examine(subject: &Subject, run_on: RunOn) -> Vec<Check> {
         let measuring = connector.round_trip(address, Duration::ZERO);
         match timeout(2 * CONNECT_MAX, measuring).await {
             Ok(Ok(round_trip)) => Ok((round_trip, id)),
-            Ok(Err(error)) => Err(format!("{id}: {}", described(&error))),
+            Ok(Err(error)) => Err(format!("{id}: {}", with_causes(&error))),
             Err(_) => Err(format!("{id} does not respond")),
         }
     }))

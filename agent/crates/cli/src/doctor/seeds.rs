@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use basic_os::causes::with_causes;
 use futures_util::future::join_all;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
@@ -137,7 +138,7 @@ fn evaluate(name: String, probes: &[(SocketAddr, Probe)]) -> Check {
         ),
     };
     let errors = probes.iter().filter_map(|(_, probed)| match probed {
-        Probe::Failed(error) => Some(described(error)),
+        Probe::Failed(error) => Some(with_causes(error)),
         Probe::Agent(_) | Probe::Something => None,
     });
     let check = errors.fold(check, |check, error| check.seen(error));
@@ -166,17 +167,6 @@ fn advice_for_foreign(error: &ConnectError) -> Option<(&'static str, &'static st
         )),
         _ => None,
     }
-}
-
-/// An error with its causes, in one line.
-pub(super) fn described(error: &ConnectError) -> String {
-    let mut text = error.to_string();
-    let mut cause = std::error::Error::source(error);
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use basic_agent_config::OffsiteConfig;
 use basic_agent_http::{Client, Url};
+use basic_os::causes::root_cause;
 use http_body_util::BodyExt as _;
 use md5::{Digest as _, Md5};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
@@ -141,13 +142,6 @@ impl From<object_store::Error> for Error {
         };
         Self::Storage(text.chars().take(MESSAGE_CHARS_MAX).collect())
     }
-}
-
-fn root_cause(mut error: &dyn std::error::Error) -> String {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
 }
 
 #[derive(Clone, Debug)]

@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use basic_os::causes::with_causes;
 use parking_lot::Mutex;
 use tracing::{debug, warn};
 
@@ -99,7 +100,7 @@ impl Worker {
                     debug!(hook, %event, "event delivered to the hook");
                 }
                 Err(error) => {
-                    let reason = chain(&error);
+                    let reason = with_causes(&error);
                     warn!(hook, %event, kind = %job.record.fact.kind, reason, "cannot deliver an event to the hook");
                     counters.failed += 1;
                     counters.last_failed = Some(SystemTime::now());
@@ -136,22 +137,11 @@ impl Worker {
                     let mut counters = self.counters.lock();
                     counters.retried += 1;
                     counters.last_failed = Some(SystemTime::now());
-                    counters.last_error = Some(chain(error));
+                    counters.last_error = Some(with_causes(error));
                 };
                 webhook.deliver(&payload, retried).await?;
             }
         }
         Ok(())
     }
-}
-
-/// An error with its causes.
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text = format!("{text}: {cause}");
-        source = cause.source();
-    }
-    text
 }
