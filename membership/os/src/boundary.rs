@@ -12,6 +12,12 @@ fn only_this_crate_starts_programs() {
 }
 
 #[test]
+fn only_this_crate_builds_a_systemctl_program() {
+    let found = files_with(|statement| statement.contains("Program::new(\"systemctl\")"));
+    assert!(found.is_empty(), "use basic_os::unit in {found:#?}");
+}
+
+#[test]
 fn only_this_crate_syncs_directories() {
     // Code that has written a file still holds it, so only a directory is opened just to be synced.
     let found =

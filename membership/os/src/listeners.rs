@@ -18,8 +18,8 @@ use std::time::Duration;
 use listenfd::ListenFd;
 use tracing::debug;
 
-use crate::program::Program;
 use crate::systemd::{notify, notify_with};
+use crate::unit::systemctl;
 
 const UNIT: &str = "basic-agent.service";
 /// The agent keeps one Unix socket for each kind of server, and they are given up together.
@@ -138,8 +138,7 @@ pub fn is_restarting() -> io::Result<bool> {
     if with_store(|_| ()).is_none() {
         return Ok(false);
     }
-    let mut systemctl = Program::new("systemctl");
-    let jobs = systemctl.args(["list-jobs", "--no-legend", UNIT]).run()?;
+    let jobs = systemctl(&["list-jobs", "--no-legend", UNIT]).run()?;
     // The columns are the job's number, its unit, its type and its state.
     let mut types = jobs.lines().filter_map(|it| it.split_whitespace().nth(2));
     Ok(types.any(|it| it == "restart"))

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use crate::program::Program;
 use crate::timer::Timer;
+use crate::unit;
 
 /// A process that does not handle it ignores it, so it cannot harm an older agent.
 const SIGNAL: &str = "SIGURG";
@@ -126,9 +127,7 @@ fn with_suffix(unit: &str) -> String {
 }
 
 async fn systemctl(arguments: &[&str]) -> io::Result<String> {
-    let mut systemctl = Program::new("systemctl");
-    systemctl.arg("--no-ask-password").args(arguments);
-    output(&systemctl).await
+    output(&unit::systemctl(arguments)).await
 }
 
 async fn output(program: &Program) -> io::Result<String> {

@@ -7,7 +7,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
-use crate::program::Program;
+use crate::unit::systemctl;
 
 /// The kernel queues only a few messages for the service manager, so a burst of them may have to wait.
 const SEND_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
@@ -65,7 +65,7 @@ pub(crate) fn notify_with(state: &str, descriptors: &[BorrowedFd<'_>]) {
 
 /// The version of the installed systemd, such as 257. It blocks.
 pub fn version() -> io::Result<u32> {
-    let output = Program::new("systemctl").arg("--version").run()?;
+    let output = systemctl(&["--version"]).run()?;
     let number = output.split_whitespace().nth(1);
     number
         .and_then(|number| number.parse().ok())

@@ -252,12 +252,14 @@ fn show<'a>(unit: &'a str, name: &'a str) -> [&'a str; 6] {
     ["show", "--value", "--property", name, "--", unit]
 }
 
-async fn call(words: &[&str]) -> io::Result<String> {
+/// Runs `systemctl` with these arguments, and returns its output. The caller sets the timeout.
+pub async fn call(words: &[&str]) -> io::Result<String> {
     let running = systemctl(words).spawn(Stdio::null(), Stdio::piped())?;
     Ok(running.finish().await?.trim().to_owned())
 }
 
-fn systemctl(words: &[&str]) -> Program {
+/// `systemctl` with these arguments. It never asks for a password, because nobody may be there to give one.
+pub fn systemctl(words: &[&str]) -> Program {
     let mut systemctl = Program::new("systemctl");
     systemctl.arg("--no-ask-password").args(words);
     systemctl

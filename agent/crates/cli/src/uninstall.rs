@@ -13,7 +13,7 @@ use basic_agent_setup::systemd::service;
 use basic_agent_setup::uninstall::role::{self, Standing};
 use basic_agent_setup::uninstall::{self, Role, departure};
 use basic_membership::Identity;
-use basic_os::program::Program;
+use basic_os::unit::systemctl;
 use clap::Args;
 use serde_json::json;
 
@@ -337,9 +337,7 @@ impl Cluster {
             return Ok(());
         }
         output.remark("stopping the agent");
-        let stopped = Program::new("systemctl")
-            .args(["stop", "basic-agent.service"])
-            .run();
+        let stopped = systemctl(&["stop", "basic-agent.service"]).run();
         stopped.map_err(|error| failure(format!("cannot stop the agent: {error}")))?;
         let connector = self.agent.connector(&self.own_id)?;
         let peers = Vec::from_iter(self.others.iter().filter_map(|(_, address)| *address));

@@ -123,7 +123,7 @@ impl Program {
         let service = unit
             .strip_suffix(".timer")
             .map_or(unit.to_owned(), |name| format!("{name}.service"));
-        let properties = run(basic_os::program::Program::new("systemctl").args([
+        let properties = run(&basic_os::unit::systemctl(&[
             "show",
             "--property",
             PROPERTIES,

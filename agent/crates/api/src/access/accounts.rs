@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use basic_agent_config::{Installation, Loaded};
 use basic_os::account::{Account, Names};
 use basic_os::program::Program;
-use basic_os::unit::SAFETY_POLL;
+use basic_os::unit::{SAFETY_POLL, systemctl};
 use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_blocking;
 
@@ -167,9 +167,8 @@ fn runs_unit(loaded: &Loaded, user: u32) -> bool {
         Some(name) => format!("{name}.service"),
         None => (*unit).to_owned(),
     });
-    let mut show = Program::new("systemctl");
-    show.args(["show", "--value", "--property", "UID", "--"])
-        .args(services);
+    let mut show = systemctl(&["show", "--value", "--property", "UID", "--"]);
+    show.args(services);
     !units.is_empty()
         && show
             .run()

@@ -5,7 +5,6 @@
 use std::future::pending;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,7 +16,7 @@ use basic_agent_control::os::addresses;
 use basic_agent_inspect::site::rules::{self, LISTENER_PORT};
 use basic_balancer::probe::{AppHealth, AppState};
 use basic_membership::{AnnouncedState, Member, MemberState};
-use basic_os::program::Program;
+use basic_os::unit;
 use futures_util::future::{OptionFuture, join_all};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -195,21 +194,8 @@ impl Forwarder {
             unit = server.unit,
             "reloading the web server, so that it ends its connections"
         );
-        let mut systemctl = Program::new("systemctl");
-        systemctl.args([
-            "--no-ask-password",
-            "--no-block",
-            "reload",
-            "--",
-            &server.unit,
-        ]);
-        let reloading = async {
-            systemctl
-                .spawn(Stdio::null(), Stdio::null())?
-                .finish()
-                .await
-        };
-        match timeout(CONNECT_TIMEOUT, reloading).await {
+        let reload = ["--no-block", "reload", "--", &server.unit];
+        match timeout(CONNECT_TIMEOUT, unit::call(&reload)).await {
             Ok(Ok(_)) => {}
             outcome => warn!(
                 ?outcome,

@@ -9,6 +9,7 @@ use std::{fs, io};
 use basic_os::atomic::directory_of;
 use basic_os::paths::Intent;
 use basic_os::program::Program;
+use basic_os::unit::systemctl;
 
 use super::paths::Configured;
 use super::report::Check;
@@ -114,9 +115,7 @@ impl Probe {
 
 fn failing(probes: &[Probe]) -> io::Result<Vec<&Probe>> {
     let names = MANAGED.map(|(name, _)| name).join(",");
-    let shown = Program::new("systemctl")
-        .args(["show", "--property", COPIED, "--property", &names, UNIT])
-        .run()?;
+    let shown = systemctl(&["show", "--property", COPIED, "--property", &names, UNIT]).run()?;
     // systemd opens these files itself, outside the sandbox. Unlike `--pipe`, that needs no D-Bus.
     let scratch = tempfile::tempdir_in("/run")?;
     let input = scratch.path().join("script");

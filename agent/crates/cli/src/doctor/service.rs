@@ -7,7 +7,7 @@ use std::path::Path;
 
 use basic_agent_config::{Config, Sources};
 use basic_agent_setup::systemd::service::CONFIG;
-use basic_os::program::Program;
+use basic_os::unit::systemctl;
 
 use super::report::Check;
 
@@ -67,9 +67,7 @@ pub(super) fn examine() -> Option<Check> {
     if !Path::new("/run/systemd/system").exists() {
         return None;
     }
-    let shown = Program::new("systemctl")
-        .args(["show", "--property=ActiveState,UnitFileState", UNIT])
-        .run();
+    let shown = systemctl(&["show", "--property=ActiveState,UnitFileState", UNIT]).run();
     Some(match shown {
         Ok(shown) => evaluate(&shown),
         Err(error) => Check::unknown(NAME, format!("cannot ask systemd about {UNIT}: {error}")),

@@ -8,6 +8,7 @@ use std::io;
 use basic_agent_config::Printable;
 use basic_os::paths;
 use basic_os::program::{Failure, Program, last_lines};
+use basic_os::unit::systemctl;
 
 const PROPERTIES: &str = "User,Group,SupplementaryGroups,WorkingDirectory,LogsDirectory,Environment,EnvironmentFiles,ExecStart";
 /// systemd creates this directory in /run, and deletes it with the authority that `tls internal` generates there.
@@ -28,8 +29,7 @@ pub enum CheckError {
 
 /// `words` begin with the name of Caddy's program.
 pub fn run(unit: &str, words: &[String]) -> Result<(), CheckError> {
-    let shown = Program::new("systemctl")
-        .args(["show", "--property", PROPERTIES, "--", unit])
+    let shown = systemctl(&["show", "--property", PROPERTIES, "--", unit])
         .run()
         .map_err(CheckError::Unit)?;
     // `--pipe` would need a D-Bus daemon.

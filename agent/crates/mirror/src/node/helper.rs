@@ -10,6 +10,7 @@ use std::{fs, process};
 use basic_agent_inspect::roots::entries;
 use basic_os::paths;
 use basic_os::program::Program;
+use basic_os::unit::systemctl;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result, about, run};
@@ -68,10 +69,14 @@ pub(super) fn start_relays(scope: &Scope) -> Result<()> {
         .into_iter()
         .filter(|unit| scope.relays.contains(*unit));
     for unit in used {
-        let state =
-            run(Program::new("systemctl").args(["show", "--property=LoadState", "--value", unit]))?;
+        let state = run(&systemctl(&[
+            "show",
+            "--property=LoadState",
+            "--value",
+            unit,
+        ]))?;
         if state.trim() == "loaded" {
-            run(Program::new("systemctl").args(["start", unit]))?;
+            run(&systemctl(&["start", unit]))?;
         }
     }
     Ok(())
@@ -169,13 +174,11 @@ fn activate(scope: &Scope, changed: &[&Path]) -> Result<()> {
         images.load(&Store::of_host())?;
     }
     if !units.is_empty() {
-        run(Program::new("systemctl")
-            .args(["--no-block", "try-reload-or-restart", "--"])
-            .args(units))?;
+        run(systemctl(&["--no-block", "try-reload-or-restart", "--"]).args(units))?;
     }
     Ok(())
 }
 
 fn reload_units() -> Result<()> {
-    run(Program::new("systemctl").arg("daemon-reload")).map(drop)
+    run(&systemctl(&["daemon-reload"])).map(drop)
 }

@@ -2,14 +2,13 @@
 //! hangs.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::process::Stdio;
 use std::time::Duration;
 
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::{Settings, WebServerKind};
 use basic_agent_control::conditions::{Conditions, Observer};
-use basic_os::program::Program;
+use basic_os::unit;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -151,18 +150,8 @@ impl Keeper {
 
     /// Returns whether the command has succeeded in time.
     async fn systemctl(&self, command: &[&str]) -> bool {
-        let mut systemctl = Program::new("systemctl");
-        systemctl
-            .arg("--no-ask-password")
-            .args(command)
-            .args(["--", &self.server.unit]);
-        let running = async {
-            systemctl
-                .spawn(Stdio::null(), Stdio::null())?
-                .finish()
-                .await
-        };
-        matches!(timeout(TIMEOUT, running).await, Ok(Ok(_)))
+        let words = [command, &["--", &self.server.unit]].concat();
+        matches!(timeout(TIMEOUT, unit::call(&words)).await, Ok(Ok(_)))
     }
 
     async fn start(&self) -> Result<(), String> {
