@@ -82,7 +82,7 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
     let mut signals = Signals::new().map_err(RunError::Signals)?;
     let hangups = signals::hangups().map_err(RunError::Signals)?;
     let (stop, mut stopping) = watch::channel(false);
-    let settings = loaded.settings();
+    let settings = loaded.config.clone();
     let starting = async {
         let opened = Opened::open(&settings, &secret).await?;
         Agent::start(opened, &settings, loaded, stop).await

@@ -51,8 +51,7 @@ pub(super) struct Node {
 
 impl Opened {
     pub(super) async fn open(settings: &Settings, secret: &PeerSecret) -> Result<Self, RunError> {
-        let config = settings.config();
-        let data_dir = &config.node.data_dir;
+        let data_dir = &settings.node.data_dir;
         let data_dir_error = |source| RunError::DataDir {
             path: data_dir.clone(),
             source,
@@ -65,7 +64,7 @@ impl Opened {
             .map_err(data_dir_error)?;
         // Open the store first, because its lock keeps a second agent out of the directory.
         let store = JournaledStorage::open(data_dir, STORE_CACHE_BYTES)?;
-        let configured = config
+        let configured = settings
             .node
             .id
             .as_ref()
@@ -73,21 +72,21 @@ impl Opened {
             .transpose()?;
         let identity = Identity::load_or_create(data_dir, configured, SystemTime::now())?;
 
-        let address = config.api.listen;
+        let address = settings.api.listen;
         let api = basic_os::listeners::tcp(address, || std::net::TcpListener::bind(address));
         let api = api.and_then(TcpListener::from_std);
         let api = api.map_err(|source| RunError::BindApi { address, source })?;
-        let api_listeners = Listeners::open(&config.access)
+        let api_listeners = Listeners::open(&settings.access)
             .await
             .map_err(RunError::feature("the API"))?;
-        let balancer = Balancer::new(settings::balancer(config));
-        let keys = OpenedKeys::open(config, identity.id.as_str(), secret)?;
+        let balancer = Balancer::new(settings::balancer(settings));
+        let keys = OpenedKeys::open(settings, identity.id.as_str(), secret)?;
         let own = OpenedSite::own_certificate(settings)?;
-        let mut proxy_config = settings::proxy(config, &identity, &keys.affinity);
+        let mut proxy_config = settings::proxy(settings, &identity, &keys.affinity);
         proxy_config.tls = own.as_ref().map(|(_, tls)| tls.clone());
-        let proxy = Proxy::bind(config.proxy.listen, balancer.clone(), proxy_config)?;
+        let proxy = Proxy::bind(settings.proxy.listen, balancer.clone(), proxy_config)?;
         let site = OpenedSite::open(settings, own, api_listeners.tls(), &proxy)?;
-        let (udp, peers) = PeerPort::bind(config.peer.listen)?.into_parts();
+        let (udp, peers) = PeerPort::bind(settings.peer.listen)?.into_parts();
 
         let app = settings::app(settings).await?;
         let own = generations::Own {

@@ -36,9 +36,8 @@ impl Agent {
         stop: watch::Sender<bool>,
     ) -> Result<Self, RunError> {
         let began = Instant::now();
-        let config = settings.config();
         let mut tasks = Tasks::default();
-        let (reloading, reloaded) = watch::channel(Arc::new(config.clone()));
+        let (reloading, reloaded) = watch::channel(Arc::new(settings.clone()));
         let (closing, closed) = watch::channel(false);
         let (draining, is_draining) = watch::channel(false);
         let api_address = opened.traffic.node.api_address;
@@ -51,7 +50,7 @@ impl Agent {
             &mut tasks,
         )
         .await?;
-        let parts = start_control(config, &traffic, stop, began, &mut tasks)?;
+        let parts = start_control(settings, &traffic, stop, began, &mut tasks)?;
         let Traffic {
             core,
             database,
@@ -152,7 +151,7 @@ impl Agent {
         let (features, backups) = features::start(&context, &mut tasks).await?;
         let generations = Generations::new(
             opened.own,
-            config,
+            settings,
             cluster.clone(),
             core.connector.clone(),
             core.rpc.clone(),
@@ -175,7 +174,7 @@ impl Agent {
         let requests_cut = Arc::clone(state.requests_cut());
         let serving = api::serve_with(opened.api, opened.api_listeners, state, closed);
         tasks.spawn(API_TASK, serving);
-        info!(node = %cluster.identity().id, cluster = %config.node.cluster, peer = %core.advertised, api = %api_address, proxy = %proxy.local_addr(), "started");
+        info!(node = %cluster.identity().id, cluster = %settings.node.cluster, peer = %core.advertised, api = %api_address, proxy = %proxy.local_addr(), "started");
         Ok(Self {
             succession: Arc::new(Succession::new(generations, backups.clone())),
             backups,

@@ -86,21 +86,20 @@ impl Traffic {
             keys,
             app,
         } = opened;
-        let config = settings.config();
         super::site::prepare_passthrough(settings).await;
         let mut routes = Routes::new();
         let incoming_app = routes.serve(Protocol::App, INCOMING_APP_WAITING);
-        let database = database::settings(config, node.identity.id.as_str())
+        let database = database::settings(settings, node.identity.id.as_str())
             .map(|own| (own, routes.serve(Protocol::Database, INCOMING_APP_WAITING)));
         let link_port = routes.serve_links();
-        let core = Core::start(config, node, &keys, &app, routes, closed, tasks).await?;
+        let core = Core::start(settings, node, &keys, &app, routes, closed, tasks).await?;
         let Core {
             cluster,
             replica,
             records,
             ..
         } = &core;
-        let isolation = Isolation::at_start(config, cluster, records);
+        let isolation = Isolation::at_start(settings, cluster, records);
         let voting = voting::open_voter(settings, cluster, &core.rpc, Some(records.clone()))
             .map_err(RunError::feature("voting"))?;
         let (voter, voting) = voting.unzip();
@@ -117,7 +116,7 @@ impl Traffic {
             let pausing = basic_agent_wiring::pause::follow(records.clone(), voter);
             tasks.spawn("pause of failover", pausing);
         }
-        let (latch, clock, scrub) = start_guards(config, &core, tasks)?;
+        let (latch, clock, scrub) = start_guards(settings, &core, tasks)?;
 
         let opened_primary = voter.clone().and_then(|voter| {
             OpenedPrimary::new(
@@ -141,7 +140,10 @@ impl Traffic {
             )
         };
         let (database, replicating) = database.map(open).unzip();
-        if let Some(database) = database.as_ref().filter(|_| settings.pauses_on_migrations) {
+        if let Some(database) = database
+            .as_ref()
+            .filter(|_| settings.database.pauses_on_migrations)
+        {
             database.pause_on_migrations();
         }
         let pages = primary
@@ -176,16 +178,16 @@ impl Traffic {
         }
         tasks.spawn(PORTS_TASK, forwarder.clone().run(draining.clone()));
         let local = forwarder.clone();
-        let relay = Relay::new(app.clone(), config.proxy.connect_timeout, draining)
+        let relay = Relay::new(app.clone(), settings.proxy.connect_timeout, draining)
             .with_ports(Arc::new(move |port, from| {
                 Box::pin(local.clone().connect_for_peer(port, from))
             }))
             .with_passthrough(settings.public.is_passthrough())
             .with_resources(budget.resources())
-            .with_threads(NonZeroUsize::new(config.proxy.workers.into()))
+            .with_threads(NonZeroUsize::new(settings.proxy.workers.into()))
             .with_holds(holds.clone());
         tasks.spawn(RELAY_TASK, relay.serve(incoming_app));
-        if !config.node.is_witness() && !config.node.is_dormant() {
+        if !settings.node.is_witness() && !settings.node.is_dormant() {
             tasks.spawn(
                 "app health",
                 health::announce(cluster.clone(), supervisor.health()),
@@ -201,7 +203,7 @@ impl Traffic {
             tasks,
         );
         // Before there is anybody to send requests to, clients wait in the kernel's queue.
-        readiness::discover(config, core.advertised, cluster, replica).await;
+        readiness::discover(settings, core.advertised, cluster, replica).await;
         let operations = Operations::new(
             cluster.clone(),
             replica.clone(),
@@ -209,7 +211,7 @@ impl Traffic {
             balancer.clone(),
             latch,
         )
-        .with_sole_copies((roles.writer).sole_copies(&core.rpc, config.node.is_witness()));
+        .with_sole_copies((roles.writer).sole_copies(&core.rpc, settings.node.is_witness()));
         let audit = operations.audit();
         let splits = Splits::open(splits::Parts {
             cluster: cluster.clone(),
@@ -261,10 +263,10 @@ impl Traffic {
         if let Some(database) = database.clone() {
             tasks.spawn(
                 "adoption",
-                adoption::task(config, database, roles.primary.clone()),
+                adoption::task(settings, database, roles.primary.clone()),
             );
         }
-        let traces = features::observe::traces(config, &core, tasks)?;
+        let traces = features::observe::traces(settings, &core, tasks)?;
         let proxy = proxy.with_tracer(traces.clone().map(|traces| traces as _));
         let proxy = match roles
             .gate(database.as_ref(), settings, &core.conditions)
@@ -342,7 +344,7 @@ fn start_links(
 ) -> Result<Arc<Links>, RunError> {
     let is_per_node = settings.database.is_per_node();
     let links = Links::open(basic_agent_links::Parts {
-        config: settings.config().clone(),
+        config: settings.clone(),
         cluster: core.cluster.clone(),
         replica: core.replica.clone(),
         records: core.records.clone(),

@@ -58,7 +58,7 @@ impl Roles {
             database,
             directories,
         } = stores;
-        let has_server = settings.database.server().is_some();
+        let has_server = settings.database.server.is_some();
         let barrier = basic_agent_wiring::hold::barrier(settings, directories.as_ref());
         let jobs = Jobs::with_directories(
             &settings.jobs,

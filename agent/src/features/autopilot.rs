@@ -23,7 +23,6 @@ pub(super) fn start(
     features: &mut Features,
 ) -> CurrentBackups {
     let Context { settings, core, .. } = *context;
-    let config = settings.config();
     if settings.launches_processes() {
         features.monitored.push(context.apps.supervisor().clone());
     }
@@ -53,7 +52,7 @@ pub(super) fn start(
     features.routes.push(pause);
     let backups = start_backups(context, tasks, features);
     let advisor = Advisor::new(
-        &config.scaling,
+        &settings.scaling,
         core.cluster.clone(),
         context.series.clone(),
         core.events.clone(),
@@ -114,7 +113,7 @@ fn start_backups(
     });
     let backups = service.current();
     let drills = Drills::new(
-        (settings.config(), &settings.offsite),
+        (settings, &settings.offsite),
         (cluster.clone(), records.clone(), rpc.clone()),
         roles.writer.clone(),
         backups.get(),

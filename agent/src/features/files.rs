@@ -20,7 +20,7 @@ pub(super) async fn start(
     tasks: &mut Tasks,
     features: &mut Features,
 ) -> Result<(), RunError> {
-    let config = context.settings.config();
+    let config = context.settings;
     let files = context.files;
     files.keep_local_edits(&config.node.data_dir);
     tasks.spawn("shared files", files.clone().track());
@@ -43,14 +43,7 @@ pub(super) async fn start(
             }),
             drain_delay: config.gossip.interval * DRAIN_ROUNDS,
         };
-        let restarts = context
-            .reloader
-            .loaded()
-            .borrow()
-            .application()
-            .restarting_files
-            .contains(id);
-        let restart = restarts.then(|| restart(context, id));
+        let restart = file.restart.then(|| restart(context, id));
         tasks.spawn("file delivery", delivery.start_with(restart));
     }
     let routes = api::files::routes(files.clone(), context.core.replicas.clone());

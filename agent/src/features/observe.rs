@@ -83,9 +83,8 @@ pub(super) fn start(
     tasks.spawn("builds of the nodes", builds.clone().run());
     features.monitored.push(builds);
 
-    let alerts = Alerts::with_receivers(
+    let alerts = Alerts::new(
         context.reloaded.clone(),
-        Some(context.reloader.loaded()),
         context.monitor.clone(),
         rpc.clone(),
         context.core.records.clone(),

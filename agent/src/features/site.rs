@@ -83,7 +83,10 @@ fn follow_responses(context: &Context<'_>, tasks: &mut Tasks) {
 
 fn sources(loaded: &Loaded, monitor: &Monitor) -> BTreeMap<String, JsonSource> {
     let mut sources = BTreeMap::new();
-    for (path, &response) in &loaded.application().responses {
+    for (path, route) in &loaded.config.routes {
+        let Some(response) = route.respond else {
+            continue;
+        };
         let monitor = monitor.clone();
         let source: JsonSource = Arc::new(move || monitor.jobfirst_document(response));
         sources.insert(path.clone(), source);

@@ -11,9 +11,7 @@ use basic_agent_api_types::candidacy::NodeCondition;
 use basic_agent_compose::Compose;
 use basic_agent_config::Loaded;
 use basic_agent_config::WITNESS_LABEL;
-use basic_agent_config::{
-    ApplicationConfig, Config, LaunchConfig, RunOn, ServiceSettings, Settings,
-};
+use basic_agent_config::{Config, LaunchConfig, RunOn, ServiceSettings, Settings};
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::records::Records;
 use basic_agent_rollout::files::parse_env;
@@ -48,7 +46,7 @@ pub(crate) struct Context {
     pub(crate) shared_variables: watch::Sender<Option<Variables>>,
     /// The released `Supervisor::run_as` sets it late.
     pub(crate) user: OnceLock<User>,
-    /// The released `Supervisor::run_in` sets it late.
+    /// It is set before the start.
     pub(crate) surroundings: OnceLock<Surroundings>,
     /// Set by the placement, which is built from the supervisor.
     pub(crate) lease: OnceLock<Lease>,
@@ -124,22 +122,6 @@ impl Surroundings {
             busy_timeout: process.busy_timeout,
         })
     }
-
-    /// For the released `Supervisor::run_in`, which knows no services.
-    pub(crate) fn of_app(application: &ApplicationConfig, variables: Variables) -> Self {
-        Self {
-            unit: application.unit.clone(),
-            compose: None,
-            directory: application.working_dir.clone(),
-            environment_file: None,
-            variables,
-            run_on: RunOn::All,
-            services: BTreeMap::new(),
-            start_timeout: START_TIMEOUT,
-            trial_timeout: None,
-            busy_timeout: BUSY_TIMEOUT,
-        }
-    }
 }
 
 impl Context {
@@ -170,7 +152,7 @@ impl Context {
             .surroundings
             .get()
             .map_or(START_TIMEOUT, |own| own.start_timeout);
-        self.reloaded(|settings| settings.start_timeout)
+        self.reloaded(|settings| settings.process.start_timeout)
             .unwrap_or(at_start)
     }
 
@@ -180,7 +162,7 @@ impl Context {
     }
 
     pub(crate) fn trial_timeout(&self) -> Option<Duration> {
-        self.reloaded(|settings| settings.trial_timeout)
+        self.reloaded(|settings| settings.process.trial_timeout)
             .unwrap_or(self.surroundings.get()?.trial_timeout)
     }
 
@@ -189,13 +171,13 @@ impl Context {
             .surroundings
             .get()
             .map_or(BUSY_TIMEOUT, |own| own.busy_timeout);
-        self.reloaded(|settings| settings.busy_timeout)
+        self.reloaded(|settings| settings.process.busy_timeout)
             .unwrap_or(at_start)
     }
 
     /// A setting as it is in force, if this agent reloads its settings.
-    pub(crate) fn reloaded<T>(&self, read: impl FnOnce(&ApplicationConfig) -> T) -> Option<T> {
-        Some(read(self.loaded.get()?.borrow().application()))
+    pub(crate) fn reloaded<T>(&self, read: impl FnOnce(&Config) -> T) -> Option<T> {
+        Some(read(&self.loaded.get()?.borrow().config))
     }
 
     /// The app's user, directory and stop timeout, without a lease.

@@ -365,11 +365,12 @@ impl Placement {
         let is_shared = context.reloaded(|settings| {
             let has_code = |directory| {
                 settings
+                    .process
                     .working_dir
                     .as_ref()
                     .is_none_or(|code| code.starts_with(directory))
             };
-            settings.directories.values().any(has_code)
+            settings.directories.paths.values().any(has_code)
         });
         if is_shared != Some(true) || context.is_app_on_writer() {
             return;

@@ -15,7 +15,7 @@ use basic_agent_api_types::autopilot::{AppProcess, Phase, ProcessState, ServiceP
 use basic_agent_api_types::candidacy::ConditionKind;
 use basic_agent_api_types::candidacy::NodeCondition;
 use basic_agent_api_types::exact::Finding;
-use basic_agent_config::{ApplicationConfig, Config, RunOn};
+use basic_agent_config::{Config, RunOn};
 use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
@@ -195,11 +195,6 @@ impl Supervisor {
     /// Sets the account of the app and the jobs. Call it before the start.
     pub fn run_as(&self, user: Option<User>) {
         user.map(|user| self.context.user.set(user));
-    }
-
-    /// Sets the unit, and the directory and this host's variables of the app and the jobs. Call it before the start.
-    pub fn run_in(&self, application: &ApplicationConfig, variables: Variables) {
-        let _ = (self.context.surroundings).set(Surroundings::of_app(application, variables));
     }
 
     /// Launches what runs on every node, and waits a bounded time until it is healthy or has failed.

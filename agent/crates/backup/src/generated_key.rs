@@ -100,14 +100,11 @@ impl GeneratedKey {
 
     /// The settings, with this key's file if they need one.
     pub(crate) fn add_to(&self, loaded: &Loaded) -> Settings {
-        let settings = loaded.settings();
-        if !uses_it(&settings) {
-            return settings;
+        let mut settings = loaded.config.clone();
+        if uses_it(&settings) {
+            settings.backup.key_file = Some(self.path());
+            settings.offsite.key_file = Some(self.path());
         }
-        let mut loaded = loaded.clone();
-        loaded.config.backup.key_file = Some(self.path());
-        let mut settings = loaded.settings();
-        settings.offsite.key_file = Some(self.path());
         settings
     }
 

@@ -107,9 +107,9 @@ impl Service {
         let mut changes = self.settings.clone();
         loop {
             let loaded = changes.borrow().clone();
-            let own = loaded.settings();
+            let own = &loaded.config;
             let mut settings = self.key.add_to(&loaded);
-            if self.key.is_lacking(&own) {
+            if self.key.is_lacking(own) {
                 wait_active(&self.node.cluster).await;
                 // After an error, the backups fail and name the missing file.
                 if matches!(self.obtain_key().await, Ok(false)) {
@@ -117,7 +117,7 @@ impl Service {
                 }
             }
             let lacks_key = settings.backup.key_file.is_none() && own.backup.dir.is_some()
-                || self.key.is_lacking(&own);
+                || self.key.is_lacking(own);
             let earlier = self.current.borrow().clone();
             // The settings may have changed since `new`.
             let backups = self.open(&settings);
@@ -137,7 +137,7 @@ impl Service {
             };
             tokio::select! {
                 () = running => {}
-                () = changed(&mut changes, &own) => {}
+                () = changed(&mut changes, own) => {}
                 () = self.until_key(), if lacks_key => {}
             }
             info!("the backups restart with their new settings");
@@ -146,7 +146,7 @@ impl Service {
 
     /// See [`GeneratedKey::obtain`].
     async fn obtain_key(&self) -> io::Result<bool> {
-        let settings = self.settings.borrow().settings();
+        let settings = self.settings.borrow().config.clone();
         let obtained = self.key.obtain(&settings).await;
         obtained.inspect_err(|error| error!(%error, "cannot store the key of the backups"))
     }
@@ -290,7 +290,7 @@ impl Monitored for CurrentBackups {
 /// Returns once `[backup]` differs from that of `running`.
 async fn changed(settings: &mut watch::Receiver<Loaded>, running: &Settings) {
     loop {
-        let now = settings.borrow_and_update().settings();
+        let now = settings.borrow_and_update().config.clone();
         if now.backup != running.backup || now.offsite != running.offsite {
             return;
         }

@@ -247,7 +247,7 @@ impl Responder {
         let files = spawn_blocking(move || setup.files(&loaded, duty)).await??;
         let earlier = swap(files).await?;
         let reloaded = self.reloader.clone().reload(actor.clone()).await;
-        let in_force = self.reloader.loaded().borrow().settings().offsite.url;
+        let in_force = self.reloader.loaded().borrow().config.offsite.url.clone();
         let fault = match reloaded {
             Ok(_) if in_force == url => return Ok(()),
             Ok(_) => "a variable or a flag overrides [backup] url".to_owned(),
@@ -261,12 +261,11 @@ impl Responder {
 }
 
 fn duty(loaded: &Loaded) -> Duty {
-    let settings = loaded.settings();
+    let settings = &loaded.config;
     let database = &settings.database;
     if settings.node.is_witness() {
         Duty::Nothing
-    } else if database.is_primary() || database.url().is_none() && settings.run_on == RunOn::Writer
-    {
+    } else if database.is_primary() || database.url.is_none() && settings.run_on == RunOn::Writer {
         Duty::Continuous
     } else {
         Duty::Scheduled

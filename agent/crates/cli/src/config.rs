@@ -55,7 +55,7 @@ impl ConfigCommand {
                 // because nothing is started.
                 let secret_exists = loaded.peer_secret.read()?.is_some();
                 read_certificates(&loaded.config)?;
-                basic_agent_https::Authority::roots(&loaded.settings().https)?;
+                basic_agent_https::Authority::roots(&loaded.config.https)?;
                 output.text(&summary(&loaded, secret_exists))
             }
             Action::Show {

@@ -63,7 +63,7 @@ impl KillContainers {
             file: Some(self.config),
             ..Sources::default()
         };
-        let settings = Config::load(&sources)?.settings();
+        let settings = Config::load(&sources)?.config;
         let Some(compose) = Compose::of(&settings) else {
             return Ok(());
         };

@@ -99,7 +99,7 @@ impl Operator for Output {
 
 fn save_snapshot(sources: &Sources, file: PathBuf, output: &mut Output) -> Result<(), Error> {
     let report =
-        basic_agent_setup::plan::snapshot::Report::of_host(&Config::load(sources)?.settings())?;
+        basic_agent_setup::plan::snapshot::Report::of_host(&Config::load(sources)?.config)?;
     report.plan.iter().for_each(|line| output.remark(line));
     if std::path::Path::new(service::CONFIG).exists() {
         output.remark("note: that is the plan for a new set-up. This host is a node already, so a refusal above says nothing about its cluster");

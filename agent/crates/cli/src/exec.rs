@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use basic_agent_api_types::jobs::WriterStatus;
 use basic_agent_autopilot::command::AppCommand;
-use basic_agent_config::{Config, DatabaseSettings, Environment, Settings, Sources};
+use basic_agent_config::{Config, Environment, Settings, Sources};
 use basic_agent_rollout::files::parse_env;
 use basic_agent_setup::systemd::service;
 use clap::Args;
@@ -55,7 +55,7 @@ impl Exec {
             environment: environment.clone(),
             flags: Vec::new(),
         };
-        let settings = Config::load(&sources)?.settings();
+        let settings = Config::load(&sources)?.config;
         let client = Client::new(self.client.api(environment)?);
         let name = self.command[0].clone();
         let failed = |error| LaunchError::Spawn(name.clone(), error);
@@ -99,8 +99,7 @@ async fn require_writer(
     client: &Client,
     output: &mut Output,
 ) -> Result<(), CliError> {
-    let has_files = matches!(settings.database, DatabaseSettings::Pages { .. })
-        || !settings.directories.paths.is_empty();
+    let has_files = settings.database.replicates_pages() || !settings.directories.paths.is_empty();
     if !(settings.replicates_sqlite_files() && has_files) {
         return Ok(());
     }

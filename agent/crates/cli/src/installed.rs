@@ -107,7 +107,7 @@ pub(super) fn failure(message: String) -> CliError {
 
 /// `try-server`, which a set-up runs in the agent's unit.
 pub(super) fn try_server(file: PathBuf) -> Result<(), CliError> {
-    let settings = load(file)?.settings();
+    let settings = load(file)?.config;
     let further = settings
         .further_databases()
         .filter_map(|(_, own)| primary::settings(&own, ""));

@@ -89,7 +89,7 @@ impl Mirror {
                 .get(node)
                 .is_some_and(|listing| !listing.as_ref().is_ok_and(|listing| listing.count == 0))
         };
-        let runs_on_all = agent.loaded.application().run_on == basic_agent_config::RunOn::All;
+        let runs_on_all = agent.loaded.config.run_on == basic_agent_config::RunOn::All;
         let restarts = |node: &&String| differs(node) && (runs_on_all || **node == proposal.writer);
         if proposal.differences.keys().any(differs) {
             let mut lines = vec!["replace the changed files, write the missing ones, and delete the added ones; each host saves its own in /var/lib/basic-agent/mirror/saved".to_owned()];

@@ -62,7 +62,7 @@ impl Run {
         if is_root {
             loaded.refuse_root_commands()?;
         }
-        let settings = loaded.settings();
+        let settings = loaded.config.clone();
         launch::check_in(
             settings.launch.command.words(),
             settings.process.working_dir.as_deref(),

@@ -134,7 +134,7 @@ pub(super) fn name_what_is_left(loaded: &Loaded, output: &mut Output) {
 
 impl Cluster {
     fn find(agent: Installed, output: &mut Output) -> Result<Self, CliError> {
-        let settings = agent.loaded.settings();
+        let settings = &agent.loaded.config;
         let data_dir = &settings.node.data_dir;
         let persisted = Identity::persisted(data_dir).map_err(SetupError::Identity)?;
         let own_id = persisted.map(|(id, _)| id.to_string()).unwrap_or_default();
@@ -149,7 +149,7 @@ impl Cluster {
             // systemd holds the API's port for an agent that keeps failing to start, so that one seems silent.
             Err(CliError::Client(ClientError::Unreachable { .. } | ClientError::Silent { .. })) => {
                 let roster = basic_membership::roster::read(
-                    &basic_agent_wiring::settings::roster_file(&settings),
+                    &basic_agent_wiring::settings::roster_file(settings),
                 );
                 let known = roster.map(|all| {
                     let others = all.into_iter().filter(|it| it.id.as_str() != own_id);
@@ -232,9 +232,9 @@ impl Cluster {
 
     /// Refuses to make a plain server of this host while a member has a store that its app needs.
     fn require_own_stores(&self) -> Result<(), CliError> {
-        for (name, store) in self.agent.loaded.settings().stores {
-            let node = store.node;
-            if self.others.iter().any(|(id, _)| *id == node) {
+        for (name, store) in &self.agent.loaded.config.stores {
+            let node = &store.node;
+            if self.others.iter().any(|(id, _)| id == node) {
                 return Err(failure(format!(
                     "only {node} has the store {name}, so the app would lack it on this host. Nothing was changed\n  next: run `basic-agent handover {node}`, and uninstall there. If that host is lost, run `basic-agent remove {node}` first"
                 )));
@@ -245,10 +245,10 @@ impl Cluster {
 
     /// Returns a sentence for each store that the site no longer reaches afterwards.
     fn lost_stores(&self, role: Role) -> Vec<String> {
-        let stores = self.agent.loaded.settings().stores.into_iter();
+        let stores = self.agent.loaded.config.stores.iter();
         let is_leaving = role == Role::Standby;
         let lost = stores.filter(|(_, store)| (store.node == self.own_id) == is_leaving);
-        lost.map(|(name, store)| crate::public::loss_of(&name, &store.node))
+        lost.map(|(name, store)| crate::public::loss_of(name, &store.node))
             .collect()
     }
 
@@ -303,7 +303,7 @@ impl Cluster {
 
     /// Refuses while this host's copy of a further database lacks commits, which the other nodes' removal would lose.
     fn require_current_databases(&self) -> Result<(), CliError> {
-        if self.agent.loaded.settings().databases.is_empty() {
+        if self.agent.loaded.config.databases.is_empty() {
             return Ok(());
         }
         let safety: Safety = self.agent.get("/v1/safety")?;

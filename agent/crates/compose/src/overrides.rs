@@ -338,7 +338,7 @@ mod tests {
             file: Some(file),
             ..Sources::default()
         };
-        Compose::of(&Config::load(&sources).unwrap().settings()).unwrap()
+        Compose::of(&Config::load(&sources).unwrap().config).unwrap()
     }
 
     async fn written(compose: &Compose) -> Value {

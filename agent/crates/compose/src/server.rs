@@ -152,7 +152,7 @@ impl Server {
 
     /// `settings` are those in which the service's server is `[database]`.
     fn of_database(service: &str, settings: &Settings) -> Option<Self> {
-        let endpoint = settings.database.url().and_then(|it| it.endpoint());
+        let endpoint = settings.database.endpoint();
         let kind = if endpoint.is_some_and(|it| it.is_postgres) {
             Kind::Postgres
         } else {
@@ -161,7 +161,7 @@ impl Server {
         Some(Self {
             kind,
             service: service.to_owned(),
-            data_dir: settings.database.server()?.data_dir.clone(),
+            data_dir: settings.database.server.as_ref()?.data_dir.clone(),
             password_file: None,
         })
     }

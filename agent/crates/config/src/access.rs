@@ -13,6 +13,8 @@ use super::value::{Choice, Setting, ValueError};
 pub struct AccessConfig {
     /// Which clients need a token.
     pub auth: Auth,
+    /// The group whose members have full access when the API goes by accounts.
+    pub admin_group: String,
     /// PEM file with the API's certificate chain.
     pub tls_cert: Option<PathBuf>,
     /// PEM file with its private key.
@@ -38,35 +40,27 @@ pub enum Auth {
     Auto,
     /// Clients on other hosts.
     Remote,
+    /// Clients on other hosts, and local ones whose account does not allow the request.
+    Accounts,
     /// All clients.
     Always,
 }
 
-/// `[api] auth`. [`Auth`] is released, so it cannot gain a variant.
-#[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
-pub(crate) enum AuthMode {
-    Tokens(Auth),
-    Accounts,
+impl Auth {
+    /// Whether a client gets no access merely by being on this host.
+    pub fn is_closed(self) -> bool {
+        matches!(self, Self::Accounts | Self::Always)
+    }
 }
 
-impl Choice for AuthMode {
+impl Choice for Auth {
     const EXPECTED: &'static str = "\"auto\", \"remote\", \"accounts\" or \"always\"";
     const CHOICES: &'static [(&'static str, Self)] = &[
-        ("auto", Self::Tokens(Auth::Auto)),
-        ("remote", Self::Tokens(Auth::Remote)),
+        ("auto", Self::Auto),
+        ("remote", Self::Remote),
         ("accounts", Self::Accounts),
-        ("always", Self::Tokens(Auth::Always)),
+        ("always", Self::Always),
     ];
-}
-
-/// The settings of `[api]` for the accounts of this host.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct AccountsConfig {
-    /// Whether `auth` is `accounts`. [`AccessConfig::auth`] then is [`Auth::Always`], so that a program that does
-    /// not know this mode admits nobody by mistake.
-    pub is_closed: bool,
-    /// The group whose members have full access.
-    pub admin_group: String,
 }
 
 /// A DNS name. A leading `*.` matches any one label.

@@ -1,7 +1,6 @@
 //! The settings of alerts and traces, and their value types.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use basic_agent_api_types::exact::Kind;
@@ -10,7 +9,7 @@ use toml_edit::Value;
 
 use super::hook::WebhookUrl;
 use super::value::{Choice, Setting, ValueError};
-use super::{Fault, Hint, nearest};
+use super::{Fault, Hint, Receiver, nearest};
 
 /// When alerts fire, and who is notified.
 #[derive(Debug, Clone, PartialEq)]
@@ -24,7 +23,7 @@ pub struct AlertsConfig {
     /// Thresholds, and overrides for findings, by alert name.
     pub rules: BTreeMap<String, AlertRule>,
     /// The receivers by name.
-    pub receivers: BTreeMap<String, AlertReceiver>,
+    pub receivers: BTreeMap<String, Receiver>,
 }
 
 /// A threshold on a metric or, without a metric, an override for the findings of that kind or code.
@@ -44,32 +43,6 @@ pub struct AlertRule {
     pub severity: Option<Severity>,
     /// Whether it is evaluated.
     pub enabled: bool,
-}
-
-/// A destination of notifications.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AlertReceiver {
-    /// Where they are posted.
-    pub url: PrivateUrl,
-    /// What it expects.
-    pub format: AlertFormat,
-    /// The file with its signing secret or bearer token.
-    pub secret_file: Option<PathBuf>,
-    /// The lowest severity that it receives.
-    pub severity: Severity,
-}
-
-/// The protocol of a receiver.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
-pub enum AlertFormat {
-    /// JSON.
-    Webhook,
-    /// A DingTalk custom robot.
-    DingTalk,
-    /// A WeCom group robot.
-    WeCom,
-    /// Alertmanager's API v2.
-    Alertmanager,
 }
 
 /// The export of traces.
@@ -143,23 +116,6 @@ fn unknown_alert(name: &str) -> Fault {
             needs: "metric, or a name that `status --coverage` lists",
         },
     }
-}
-
-impl AlertFormat {
-    /// Its name in the settings.
-    pub fn name(self) -> String {
-        self.to_text()
-    }
-}
-
-impl Choice for AlertFormat {
-    const EXPECTED: &'static str = "\"webhook\", \"dingtalk\", \"wecom\" or \"alertmanager\"";
-    const CHOICES: &'static [(&'static str, Self)] = &[
-        ("webhook", Self::Webhook),
-        ("dingtalk", Self::DingTalk),
-        ("wecom", Self::WeCom),
-        ("alertmanager", Self::Alertmanager),
-    ];
 }
 
 impl Choice for Severity {

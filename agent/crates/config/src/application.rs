@@ -11,85 +11,8 @@ use jiff::{Timestamp, ZonedDateTime};
 use toml_edit::{InlineTable, Value};
 
 use crate::hook::{CommandLine, strings, texts};
-use crate::service::{ProcessOverrides, ServiceSettings};
+use crate::service::ProcessOverrides;
 use crate::value::{Choice, FlagShape, Setting, ValueError};
-
-/// Further keys of `[app]` and `[backup]`, and `[jobs]`. Most are read only at startup.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct ApplicationConfig {
-    /// The replicated directories, by the name that matches them between nodes.
-    pub directories: BTreeMap<String, PathBuf>,
-    /// Patterns of paths in them that are not replicated.
-    pub ignore: Vec<String>,
-    /// Whether `wipes` is `replicate`.
-    pub replicates_wipes: bool,
-    /// Which nodes serve requests. SQLite with topology `primary` implies the writer.
-    pub run_on: RunOn,
-    /// The user of the app and the jobs.
-    pub user: Option<String>,
-    /// The systemd unit that runs the app, with its suffix.
-    pub unit: Option<String>,
-    /// The working directory of the command and the jobs.
-    pub working_dir: Option<PathBuf>,
-    /// A file of this host with variables for them.
-    pub environment_file: Option<PathBuf>,
-    /// The subjects of findings about unreplicated state that are not reported. It can be reloaded.
-    pub dismiss: Vec<String>,
-    /// Whether the writer's code and settings are copied to the other hosts. It can be reloaded.
-    pub mirror: bool,
-    /// Further paths for that.
-    pub mirror_paths: Vec<PathBuf>,
-    /// Whether `[database] migrations` is `pause`.
-    pub pauses_on_migrations: bool,
-    /// The keys of `[proxy]` for ACME.
-    pub https: crate::HttpsConfig,
-    /// The routes to which the proxy responds itself, by path. They can be reloaded.
-    pub responses: BTreeMap<String, crate::RouteResponse>,
-    /// The keys of `[api]` for the accounts of this host.
-    pub accounts: crate::AccountsConfig,
-    /// The keys of `[proxy]` for its buffers.
-    pub buffers: crate::BufferConfig,
-    /// `[public]`.
-    pub public: crate::PublicConfig,
-    /// `[app] ports`.
-    pub ports: Vec<crate::ForwardedPort>,
-    /// `[deploy]`.
-    pub deploy: Option<crate::DeployConfig>,
-    /// `[compose]`.
-    pub compose: Option<crate::ComposeConfig>,
-    /// The shared files whose delivery restarts the app.
-    pub restarting_files: Vec<String>,
-    /// `[databases.NAME]`.
-    pub databases: BTreeMap<String, crate::DatabaseConfig>,
-    /// `[stores.NAME]`.
-    pub stores: BTreeMap<String, crate::StoreSettings>,
-    /// `[redis]`.
-    pub redis: Option<crate::RedisConfig>,
-    /// The jobs, by name.
-    pub jobs: BTreeMap<String, JobSettings>,
-    /// The services, by name.
-    pub services: BTreeMap<String, ServiceSettings>,
-    /// How long the app and the services may take to pass a health check after a launch.
-    pub start_timeout: Duration,
-    /// How long visitors wait for a new version to start. Without it, the last start decides.
-    pub trial_timeout: Option<Duration>,
-    /// The alert receivers of all formats, by name. They can be reloaded.
-    pub receivers: BTreeMap<String, crate::Receiver>,
-    /// How long a probe may wait behind requests that make no progress.
-    pub busy_timeout: Duration,
-    /// The keys of `[backup]` for off-site storage.
-    pub offsite: crate::OffsiteConfig,
-}
-
-impl ApplicationConfig {
-    /// Whether something runs only on the writer, which must then be chosen by majority.
-    pub fn needs_writer(&self) -> bool {
-        self.run_on == RunOn::Writer
-            || !self.jobs.is_empty()
-            || self.mirror
-            || (self.services.values()).any(|it| it.run_on == RunOn::Writer)
-    }
-}
 
 /// Which nodes serve requests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd)]

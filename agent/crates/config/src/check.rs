@@ -3,27 +3,25 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::address::AppUrl;
-use super::config::Config;
 use super::conflict::Conflict;
 use super::key::KeyId;
 use super::origin::Origin;
 use super::origins::Origins;
 use super::problem::Problem;
 use super::schema::{api, app, database, peer, proxy, replication};
-use super::settings::Settings;
+use super::settings::Config;
 use super::value::ValueError;
 
 /// All conflicts, each with the origin of the key to change. Keys in `faulty` were refused already and are not
 /// compared with others.
 pub(super) fn conflicts(
-    settings: &Settings,
+    config: &Config,
     origins: &Origins,
     faulty: &[KeyId],
     secret_is_given: bool,
 ) -> Vec<Problem> {
-    let config = settings.config();
     let rules = [
-        same_addresses(settings),
+        same_addresses(config),
         own_address(config),
         advertise(config),
         seeds(config),
@@ -103,11 +101,11 @@ fn absence(config: &Config) -> Vec<Found> {
     }]
 }
 
-fn same_addresses(settings: &Settings) -> Vec<Found> {
-    let mut listeners = listeners(settings);
-    let http = settings.https.http_listen;
+fn same_addresses(config: &Config) -> Vec<Found> {
+    let mut listeners = listeners(config);
+    let http = config.https.http_listen;
     listeners.extend(http.map(|address| (proxy::HTTP_LISTEN.id(), address)));
-    let https = settings.https.https_listen;
+    let https = config.https.https_listen;
     listeners.extend(https.map(|address| (proxy::HTTPS_LISTEN.id(), address)));
     let mut found = Vec::new();
     for (i, (key, address)) in listeners.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! [`Config`] and its sections: typed, checked, complete.
+//! The sections of [`Config`](crate::Config) that have no file of their own.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,75 +15,12 @@ use basic_agent_peer::{CertificateFiles, ClientCertificate};
 use basic_balancer::probe::ProbeOptions;
 
 use super::address::{AppUrl, HealthPath, HostPort};
-use super::autopilot::{BackupConfig, LaunchConfig, ScalingConfig};
-use super::database::DatabaseConfig;
 use super::hook::{CommandLine, EventKinds, HooksOn, WebhookUrl};
 use super::log_filter::LogFilter;
 use super::name::{ClusterName, NodeName};
 use super::probe::{ProbeHeader, ProbeHost, ProbeMode, StatusRange};
+use super::route::RouteResponse;
 use super::value::Choice;
-
-/// Every setting of one agent.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Config {
-    /// The node's identity.
-    pub node: NodeConfig,
-    /// The peer port and seeds.
-    pub peer: PeerConfig,
-    /// Gossip and failure detection.
-    pub gossip: GossipConfig,
-    /// The local app.
-    pub app: AppConfig,
-    /// How the agent launches the app.
-    pub launch: LaunchConfig,
-    /// The app's database.
-    pub database: DatabaseConfig,
-    /// The HTTP API and dashboard.
-    pub api: ApiConfig,
-    /// Access control for the API.
-    pub access: crate::AccessConfig,
-    /// The proxy for clients.
-    pub proxy: ProxyConfig,
-    /// Document replication.
-    pub replication: ReplicationConfig,
-    /// Scheduled backups.
-    pub backup: BackupConfig,
-    /// Scaling advice.
-    pub scaling: ScalingConfig,
-    /// Sync tasks.
-    pub sync: SyncConfig,
-    /// Event hooks.
-    pub events: EventsConfig,
-    /// The log level and format.
-    pub log: LogConfig,
-    /// The log store.
-    pub log_store: crate::LogStoreConfig,
-    /// Alert rules and receivers.
-    pub alerts: crate::AlertsConfig,
-    /// Trace export.
-    pub traces: crate::TracesConfig,
-    /// The collections of documents with a policy of their own, by name. For all others [`CollectionSettings::default`]
-    /// holds.
-    pub collections: BTreeMap<String, CollectionSettings>,
-    /// The routes with their own proxy settings, by path.
-    pub routes: BTreeMap<String, RouteSettings>,
-    /// The shared files that are delivered to the app, by name.
-    pub files: BTreeMap<String, crate::FileSettings>,
-    /// The services that receive changes, by name.
-    pub sinks: BTreeMap<String, crate::sink::SinkSettings>,
-}
-
-impl Config {
-    /// How long a stopping agent waits for requests in flight.
-    pub fn shutdown_timeout(&self) -> Duration {
-        let routes = self
-            .routes
-            .values()
-            .filter_map(|route| route.response_timeout);
-        let longest = routes.fold(self.proxy.response_timeout, Duration::max);
-        self.proxy.shutdown_timeout.unwrap_or(longest)
-    }
-}
 
 /// The node's identity.
 #[derive(Debug, Clone, PartialEq)]
@@ -455,6 +392,8 @@ pub struct RouteSettings {
     /// Whether a repeatable request in flight is sent elsewhere once its app fails probes or is ejected. Off by
     /// default, because a busy app looks the same as a frozen one.
     pub retry_stalled: bool,
+    /// The document with which the proxy responds itself, without asking an app.
+    pub respond: Option<RouteResponse>,
 }
 
 /// The policy of a collection of documents.

@@ -1,11 +1,12 @@
 //! The `[database]` settings and their value types.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use basic_sql_types::Endpoint;
 use toml_edit::{Array, Value};
 
 use super::hook::{CommandLine, strings, texts};
@@ -24,7 +25,7 @@ pub struct DatabaseConfig {
     pub install_url: Option<DatabaseUrl>,
     /// A file that contains the password for `url`.
     pub password_file: Option<PathBuf>,
-    /// Whether each node has its own database. With `primary` all use one; see [`DatabaseConfig::primary`].
+    /// How it is replicated. Without a URL, this has no effect.
     pub topology: Topology,
     /// Patterns of node-local tables, such as `cache_*`.
     pub exclude: Vec<String>,
@@ -36,22 +37,55 @@ pub struct DatabaseConfig {
     pub require_majority: bool,
     /// Whether the nodes' generated ids are kept apart.
     pub id_stride: bool,
+    /// Whether a new node's own data gives way to the cluster's without an operator. It is false unless the database is
+    /// replicated.
+    pub auto_adopt: bool,
+    /// Whether `migrations` is `pause`.
+    pub pauses_on_migrations: bool,
+    /// The server that the agent runs, in topology `primary` with PostgreSQL or MySQL.
+    pub server: Option<PrimaryConfig>,
 }
 
 impl DatabaseConfig {
-    /// The server that the agent runs, if the topology is `primary`.
-    pub fn primary(&self) -> Option<&PrimaryConfig> {
-        self.url.as_ref()?.primary.as_deref()
+    /// The URL as the drivers take it, with the password file.
+    pub fn connection_url(&self) -> Option<basic_sql_types::DatabaseUrl> {
+        let url = self.url.as_ref()?.parsed().clone();
+        Some(url.with_password_file(self.password_file.clone()))
+    }
+
+    /// The parts of the URL, if it names a server.
+    pub fn endpoint(&self) -> Option<Endpoint<'_>> {
+        self.url.as_ref()?.parsed().endpoint()
+    }
+
+    /// The database's file, if it is SQLite.
+    pub fn sqlite_file(&self) -> Option<&Path> {
+        self.url.as_ref()?.parsed().sqlite_path().map(Path::new)
+    }
+
+    /// Whether there is a database with topology `per-node`.
+    pub fn is_per_node(&self) -> bool {
+        self.url.is_some() && self.topology == Topology::PerNode
+    }
+
+    /// Whether there is a database with topology `primary`.
+    pub fn is_primary(&self) -> bool {
+        self.url.is_some() && self.topology == Topology::Primary
+    }
+
+    /// Whether there is a database with topology `shared`.
+    pub fn is_shared(&self) -> bool {
+        self.url.is_some() && self.topology == Topology::Shared
+    }
+
+    /// Whether there is a database that the agents replicate.
+    pub fn is_replicated(&self) -> bool {
+        self.is_per_node() || self.is_primary()
     }
 
     /// Whether the topology is `primary` with SQLite, which has no server.
     pub fn replicates_pages(&self) -> bool {
-        self.url.as_ref().is_some_and(|url| url.replicates_pages)
-    }
-
-    /// Whether a new node's own data gives way to the cluster's without an operator.
-    pub fn auto_adopt(&self) -> bool {
-        self.url.as_ref().is_some_and(|url| url.auto_adopt)
+        self.is_primary() && self.sqlite_file().is_some()
     }
 }
 
@@ -72,31 +106,24 @@ pub struct PrimaryConfig {
     pub log_max: u64,
 }
 
-/// The values of `[database] topology`. [`Topology`] is released, and cannot gain a variant.
+/// How the app's database is replicated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
-pub(super) enum TopologyName {
+pub enum Topology {
+    /// Each node has its own database, and the agents replicate rows.
     PerNode,
+    /// One node is the writer. The agents run a server on each node, or replicate the pages of a SQLite file.
     Primary,
+    /// All nodes use one database that the agents neither run nor replicate.
     Shared,
 }
 
-impl Choice for TopologyName {
+impl Choice for Topology {
     const EXPECTED: &'static str = "\"per-node\", \"primary\" or \"shared\"";
     const CHOICES: &'static [(&'static str, Self)] = &[
         ("per-node", Self::PerNode),
         ("primary", Self::Primary),
         ("shared", Self::Shared),
     ];
-}
-
-/// Whether each node has its own database.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd)]
-pub enum Topology {
-    /// One database per node, replicated by the agents.
-    #[default]
-    PerNode,
-    /// All nodes use one database.
-    Shared,
 }
 
 /// Where the proxy sends writes.
@@ -129,13 +156,10 @@ impl Choice for Migrations {
 }
 
 /// A connection string. `Debug` and `Display` hide its password.
-#[derive(Clone, PartialEq, Eq, PartialOrd)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct DatabaseUrl {
     text: String,
-    /// The server behind it. It is kept here because [`DatabaseConfig`] is released, and cannot gain a field.
-    pub(super) primary: Option<Arc<PrimaryConfig>>,
-    pub(super) replicates_pages: bool,
-    pub(super) auto_adopt: bool,
+    parsed: basic_sql_types::DatabaseUrl,
 }
 
 impl DatabaseUrl {
@@ -144,11 +168,15 @@ impl DatabaseUrl {
         &self.text
     }
 
-    /// The URL as the drivers take it.
-    pub fn parsed(&self) -> basic_sql_types::DatabaseUrl {
-        self.text
-            .parse()
-            .expect("checked when the setting was read")
+    /// Its parts. To connect, use [`DatabaseConfig::connection_url`], which adds the password file.
+    pub fn parsed(&self) -> &basic_sql_types::DatabaseUrl {
+        &self.parsed
+    }
+}
+
+impl PartialOrd for DatabaseUrl {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        self.text.partial_cmp(&other.text)
     }
 }
 
@@ -170,16 +198,13 @@ impl Setting for DatabaseUrl {
     const EXPECTED: &'static str = "a database URL such as \"mysql://agent@127.0.0.1:3306/app\"";
 
     fn from_text(text: &str) -> Result<Self, ValueError> {
-        if text.parse::<basic_sql_types::DatabaseUrl>().is_err() || text.contains(char::is_control)
-        {
-            return Err(ValueError::malformed::<Self>(&redact(text)));
+        match text.parse() {
+            Ok(parsed) if !text.contains(char::is_control) => Ok(Self {
+                text: text.to_owned(),
+                parsed,
+            }),
+            _ => Err(ValueError::malformed::<Self>(&redact(text))),
         }
-        Ok(Self {
-            text: text.to_owned(),
-            primary: None,
-            replicates_pages: false,
-            auto_adopt: false,
-        })
     }
 
     fn to_text(&self) -> String {

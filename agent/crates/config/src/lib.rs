@@ -3,7 +3,7 @@
 //! `schema/` describes every key. Parsing, flags, `config show` and `config default` are derived from it, and
 //! [secrets](PeerSecret) are resolved in one place. The [`Sources`] are at most one TOML file, the `BASIC_AGENT_*`
 //! variables and the flags, each overriding the one before. The result is [`Loaded`]: typed settings, each with its
-//! [`Origin`]. The agent computes with the internal `Settings`, which `settings.rs` converts from it.
+//! [`Origin`].
 //!
 //! All errors are found in one pass, before anything is opened or bound, and reported together in [`ConfigErrors`].
 //! Overridden values are validated too.
@@ -67,18 +67,17 @@ mod value;
 #[cfg(test)]
 mod tests;
 
-pub use access::AccountsConfig;
 pub use access::{AccessConfig, Auth, HostName};
 pub use address::{AppUrl, HealthPath, HostPort, HttpUrl};
-pub use alerts::{AlertFormat, AlertReceiver, AlertRule, AlertsConfig, PrivateUrl, TracesConfig};
-pub use application::{ApplicationConfig, JobSettings, RunOn, Schedule, Zone};
+pub use alerts::{AlertRule, AlertsConfig, PrivateUrl, TracesConfig};
+pub use application::{JobSettings, RunOn, Schedule, Zone};
 pub use autopilot::{BackupConfig, LaunchConfig, ScalingConfig};
 pub use backup_key::{read_backup_key, read_backup_secret};
 pub use buffers::BufferConfig;
 pub use collection::CollectionFault;
 pub use compose::ComposeConfig;
 pub use config::{
-    AccessLogFormat, Affinity, ApiConfig, AppConfig, CollectionSettings, Config, EventsConfig,
+    AccessLogFormat, Affinity, ApiConfig, AppConfig, CollectionSettings, EventsConfig,
     GossipConfig, LogConfig, LogFormat, NodeConfig, PeerConfig, Preference, ProxyConfig,
     ReplicationConfig, RouteSettings, Strategy, SyncConfig, WITNESS_LABEL,
 };
@@ -119,7 +118,7 @@ pub use secrets::{KEYS_FILE_NAME, SECRET_FILE_NAME, write_secret};
 pub use secrets::{PeerSecret, PeerSecretSource, SecretError};
 pub use service::ServiceLaunch;
 pub use service::{ProcessOverrides, ServiceSettings};
-pub use settings::{DatabaseSettings, DirectorySettings, ProcessSettings, Settings};
+pub use settings::{Config, DirectorySettings, ProcessSettings, Settings};
 pub use sources::Sources;
 pub use store::StoreSettings;
 pub use suggestion::Hint;

@@ -21,20 +21,21 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use self::reader::Reader;
-use super::access::{AccountsConfig, Auth, AuthMode};
-use super::application::ApplicationConfig;
+use super::access::Auth;
+use super::application::RunOn;
 use super::autopilot::ScalingConfig;
 use super::check;
 use super::config::{
-    ApiConfig, AppConfig, CollectionSettings, Config, EventsConfig, GossipConfig, LogConfig,
-    NodeConfig, PeerConfig, ProxyConfig, ReplicationConfig, RouteSettings, SyncConfig,
+    ApiConfig, AppConfig, CollectionSettings, EventsConfig, GossipConfig, LogConfig, NodeConfig,
+    PeerConfig, ProxyConfig, ReplicationConfig, RouteSettings, SyncConfig,
 };
 use super::layer::Layer;
 use super::origins::Origins;
 use super::problem::ConfigErrors;
+use super::public::PublicConfig;
 use super::schema;
 use super::secrets::PeerSecretSource;
-use super::settings::Settings;
+use super::settings::Config;
 use super::sources::Sources;
 
 /// A configuration that may be started with.
@@ -48,13 +49,6 @@ pub struct Loaded {
     pub file: Option<PathBuf>,
     /// Where the secret that all agents of the cluster share is to be found.
     pub peer_secret: PeerSecretSource,
-}
-
-impl Loaded {
-    /// The settings of the app's directories, placement and jobs.
-    pub fn application(&self) -> &ApplicationConfig {
-        &self.origins.application
-    }
 }
 
 impl Config {
@@ -83,11 +77,16 @@ impl Config {
     pub(super) fn resolve(sources: &Sources, layer: Layer) -> Result<Loaded, ConfigErrors> {
         let mut reader = Reader::new(layer.clone());
         let mut config = reader.config();
-        reader.application.compose = reader.compose(&mut config);
-        reader.application.databases = reader.databases(&config);
-        reader.application.stores = reader.stores();
-        reader.application.deploy = reader.deploy();
-        reader.application.public = reader.public();
+        if config.database.replicates_pages() {
+            config.run_on = RunOn::Writer;
+        }
+        reader.refuse_shared_names(&config);
+        reader.fence_writer(&mut config);
+        config.compose = reader.compose(&mut config);
+        config.databases = reader.databases(&mut config);
+        config.stores = reader.stores();
+        config.deploy = reader.deploy(config.compose.as_ref());
+        config.public = reader.public(&config);
         if reader.is_witness {
             config
                 .node
@@ -95,17 +94,15 @@ impl Config {
                 .insert(crate::WITNESS_LABEL.to_owned(), true.to_string());
             config.app.weight = 0;
         }
-        let settings = Settings::new(&config, &reader.application);
-        reader.check_continuous(&settings);
-        reader.check_mirror(&settings);
-        reader.check_pages(&settings);
-        reader.check_stores(&settings);
+        reader.check_continuous(&config);
+        reader.check_mirror(&config);
+        reader.check_pages(&config);
+        reader.check_stores(&config);
         let Reader {
             mut problems,
             effective,
             effective_of_named,
             faulty,
-            application,
             ..
         } = reader;
         let origins = Origins {
@@ -113,11 +110,10 @@ impl Config {
             named: effective_of_named,
             sources: sources.clone(),
             layer,
-            application,
         };
         let peer_secret = PeerSecretSource::of(&sources.environment, &config);
         problems.extend(check::conflicts(
-            &settings,
+            &config,
             &origins,
             &faulty,
             peer_secret.is_given(),
@@ -172,38 +168,63 @@ impl Reader {
             && listen.is_some_and(|address| !address.ip().is_loopback())
     }
 
-    /// Also fills in `application.accounts`.
     fn auth(&mut self) -> Auth {
         let mut mode = self.required(&schema::api::AUTH);
         // `--insecure` with an address for other hosts names the choice of an API without tokens.
         if !self.is_given(schema::api::AUTH.id()) && self.is_api_insecure() {
-            mode = AuthMode::Tokens(Auth::Auto);
+            mode = Auth::Auto;
             let shown = self.effective.last_mut().expect("it has just been read");
             shown.value = "auto".into();
             shown.unredacted = "auto".into();
         }
-        if mode == AuthMode::Accounts && !cfg!(target_os = "linux") {
+        if mode == Auth::Accounts && !cfg!(target_os = "linux") {
             let expected = "possible on this system, which does not report a connection's account; choose \"always\" or \"remote\"";
             self.refuse(schema::api::AUTH.id(), "accounts".to_owned(), expected);
         }
-        self.application.accounts = AccountsConfig {
-            is_closed: mode == AuthMode::Accounts,
-            admin_group: self.required(&schema::api::ADMIN_GROUP).0,
-        };
-        match mode {
-            AuthMode::Tokens(auth) => auth,
-            AuthMode::Accounts => Auth::Always,
+        mode
+    }
+
+    fn node(&mut self) -> NodeConfig {
+        NodeConfig {
+            cluster: self.required(&schema::node::CLUSTER),
+            id: self.optional(&schema::node::ID),
+            data_dir: self.required(&schema::node::DATA_DIR),
+            labels: self.labels(),
         }
     }
 
+    fn app(&mut self) -> AppConfig {
+        AppConfig {
+            url: self.required(&schema::app::URL),
+            tls_ca: self.optional(&schema::app::TLS_CA),
+            http2: self.required(&schema::app::HTTP2),
+            health: self.required(&schema::app::HEALTH),
+            weight: self.required(&schema::app::WEIGHT),
+            advertise: self.optional(&schema::app::ADVERTISE),
+            probe: self.required(&schema::app::PROBE),
+            probe_host: self.optional(&schema::app::PROBE_HOST),
+            probe_headers: self.required(&schema::app::PROBE_HEADERS),
+            probe_statuses: self.required(&schema::app::PROBE_STATUSES),
+            probe_interval: self.required(&schema::app::PROBE_INTERVAL),
+            probe_timeout: self.required(&schema::app::PROBE_TIMEOUT),
+            probes_up: self.required(&schema::app::PROBES_UP),
+            probes_down: self.required(&schema::app::PROBES_DOWN),
+        }
+    }
+
+    /// The keys of a table are shown in the order in which they are read, so the order of the calls matters.
     fn config(&mut self) -> Config {
+        let node = self.node();
+        let app = self.app();
+        let mut launch = self.launch();
+        let process = self.app_process(&mut launch);
+        let run_on = self.required(&schema::app::RUN_ON);
+        let directories = self.directories();
+        let database = self.database();
+        let has_pages = database.replicates_pages();
+        let (backup, offsite) = self.backup();
         Config {
-            node: NodeConfig {
-                cluster: self.required(&schema::node::CLUSTER),
-                id: self.optional(&schema::node::ID),
-                data_dir: self.required(&schema::node::DATA_DIR),
-                labels: self.labels(),
-            },
+            node,
             peer: PeerConfig {
                 listen: self.required(&schema::peer::LISTEN),
                 advertise: self.optional(&schema::peer::ADVERTISE),
@@ -222,30 +243,26 @@ impl Reader {
                 interval: self.required(&schema::gossip::INTERVAL),
                 phi: self.required(&schema::gossip::PHI),
             },
-            app: AppConfig {
-                url: self.required(&schema::app::URL),
-                tls_ca: self.optional(&schema::app::TLS_CA),
-                http2: self.required(&schema::app::HTTP2),
-                health: self.required(&schema::app::HEALTH),
-                weight: self.required(&schema::app::WEIGHT),
-                advertise: self.optional(&schema::app::ADVERTISE),
-                probe: self.required(&schema::app::PROBE),
-                probe_host: self.optional(&schema::app::PROBE_HOST),
-                probe_headers: self.required(&schema::app::PROBE_HEADERS),
-                probe_statuses: self.required(&schema::app::PROBE_STATUSES),
-                probe_interval: self.required(&schema::app::PROBE_INTERVAL),
-                probe_timeout: self.required(&schema::app::PROBE_TIMEOUT),
-                probes_up: self.required(&schema::app::PROBES_UP),
-                probes_down: self.required(&schema::app::PROBES_DOWN),
-            },
-            launch: self.launch(),
-            database: self.database(),
+            app,
+            process,
+            run_on,
+            dismiss: self.dismiss(),
+            mirror: self.required(&schema::app::MIRROR),
+            mirror_paths: self.mirror_paths(),
+            ports: self.app_ports(&launch),
+            launch,
+            jobs: self.tables(&schema::job::JOBS, Self::job),
+            services: self.tables(&schema::service::SERVICES, Self::service),
+            database,
+            redis: self.redis(&directories),
+            directories,
             api: ApiConfig {
                 listen: self.required(&schema::api::LISTEN),
                 watches_max: self.required(&schema::api::WATCHES_MAX),
             },
             access: crate::AccessConfig {
                 auth: self.auth(),
+                admin_group: self.required(&schema::api::ADMIN_GROUP).0,
                 tls_cert: self.optional(&schema::api::TLS_CERT),
                 tls_key: self.optional(&schema::api::TLS_KEY),
                 hosts: self.required(&schema::api::HOSTS),
@@ -276,8 +293,10 @@ impl Reader {
                 retry_body_max: self.required(&schema::proxy::RETRY_BODY_MAX),
                 access_log: self.optional(&schema::proxy::ACCESS_LOG),
                 access_log_format: self.required(&schema::proxy::ACCESS_LOG_FORMAT),
-                access_log_sample: self.sample_and_https(),
+                access_log_sample: self.required(&schema::proxy::ACCESS_LOG_SAMPLE),
             },
+            buffers: self.buffers(),
+            https: self.https(),
             replication: ReplicationConfig {
                 pull_interval: self.required(&schema::replication::PULL_INTERVAL),
                 push_buffer: self.required(&schema::replication::PUSH_BUFFER),
@@ -292,7 +311,8 @@ impl Reader {
                 retry_interval: self.required(&schema::sync::RETRY_INTERVAL),
                 task_timeout: self.required(&schema::sync::TASK_TIMEOUT),
             },
-            backup: self.backup(),
+            backup,
+            offsite,
             scaling: ScalingConfig {
                 concurrency: self.optional(&schema::scaling::CONCURRENCY),
                 latency: self.optional(&schema::scaling::LATENCY),
@@ -318,28 +338,16 @@ impl Reader {
                 redact: self.optional(&schema::log::REDACT).map(|pattern| pattern.0),
             },
             collections: self.tables(&schema::COLLECTIONS, Self::collection_settings),
-            routes: self.routes(),
-            files: self.files(),
-            sinks: self.sinks(self.has_pages),
+            routes: self.tables(&schema::ROUTES, Self::route_settings),
+            files: self.tables(&schema::files::FILES, Self::file_settings),
+            sinks: self.sinks(has_pages),
+            // These depend on the others, so `Config::resolve` reads them afterwards.
+            compose: None,
+            databases: BTreeMap::new(),
+            stores: BTreeMap::new(),
+            deploy: None,
+            public: PublicConfig::default(),
         }
-    }
-
-    /// Also fills in `application.responses`, because the released `RouteSettings` cannot gain a field.
-    fn routes(&mut self) -> BTreeMap<String, RouteSettings> {
-        let tables = self.tables(&schema::ROUTES, |table| {
-            (
-                table.route_settings(),
-                table.optional(&schema::ROUTE_RESPOND),
-            )
-        });
-        let mut routes = BTreeMap::new();
-        for (path, (settings, response)) in tables {
-            if let Some(response) = response {
-                self.application.responses.insert(path.clone(), response);
-            }
-            routes.insert(path, settings);
-        }
-        routes
     }
 
     fn route_settings(&mut self) -> RouteSettings {
@@ -350,25 +358,8 @@ impl Reader {
             repeat: self.required(&schema::ROUTE_REPEAT),
             access: self.optional(&schema::ROUTE_ACCESS),
             retry_stalled: self.required(&schema::ROUTE_RETRY_STALLED),
+            respond: self.optional(&schema::ROUTE_RESPOND),
         }
-    }
-
-    /// Also fills in `application.restarting_files`.
-    fn files(&mut self) -> BTreeMap<String, crate::FileSettings> {
-        let read = |reader: &mut Self| {
-            (
-                reader.file_settings(),
-                reader.required(&schema::files::RESTART),
-            )
-        };
-        let mut files = BTreeMap::new();
-        for (name, (settings, restarts)) in self.tables(&schema::files::FILES, read) {
-            self.application
-                .restarting_files
-                .extend(restarts.then(|| name.clone()));
-            files.insert(name, settings);
-        }
-        files
     }
 
     fn file_settings(&mut self) -> crate::FileSettings {
@@ -388,6 +379,7 @@ impl Reader {
             timeout: self.required(&files::TIMEOUT),
             observe: self.required(&files::OBSERVE),
             drain: self.required(&files::DRAIN),
+            restart: self.required(&files::RESTART),
         }
     }
 

@@ -21,8 +21,6 @@ pub struct Origins {
     /// The sources and what they contained, for a reload.
     pub(super) sources: Sources,
     pub(super) layer: Layer,
-    /// It is kept here because `Config` and `Loaded` are released, and cannot gain a field.
-    pub(super) application: crate::ApplicationConfig,
 }
 
 /// One key, the value in force, and where it came from.

@@ -1,4 +1,4 @@
-//! `[alert_receivers.NAME]`. The released [`AlertReceiver`] cannot gain a format, so it is derived from these types.
+//! `[alert_receivers.NAME]`: where notifications go, and in which format.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use basic_agent_api_types::finding::Severity;
 use crate::address::Listed;
 use crate::https::Email;
 use crate::value::{Choice, Setting as _};
-use crate::{AlertFormat, AlertReceiver, HostPort, PrivateUrl};
+use crate::{HostPort, PrivateUrl};
 
 /// Somebody who is notified of alerts.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,42 +72,6 @@ impl Receiver {
         match self.destination {
             Destination::Web(format, _) => Format::Web(format).to_text(),
             Destination::Email(_) => Format::Email.to_text(),
-        }
-    }
-
-    /// `None` if the released type lacks its format.
-    pub(crate) fn released(&self) -> Option<AlertReceiver> {
-        let Destination::Web(format, url) = &self.destination else {
-            return None;
-        };
-        let format = match format {
-            WebFormat::Webhook => AlertFormat::Webhook,
-            WebFormat::DingTalk => AlertFormat::DingTalk,
-            WebFormat::WeCom => AlertFormat::WeCom,
-            WebFormat::Alertmanager => AlertFormat::Alertmanager,
-            WebFormat::Slack | WebFormat::Feishu => return None,
-        };
-        Some(AlertReceiver {
-            url: url.clone(),
-            format,
-            secret_file: self.secret_file.clone(),
-            severity: self.severity,
-        })
-    }
-}
-
-impl From<AlertReceiver> for Receiver {
-    fn from(released: AlertReceiver) -> Self {
-        let format = match released.format {
-            AlertFormat::Webhook => WebFormat::Webhook,
-            AlertFormat::DingTalk => WebFormat::DingTalk,
-            AlertFormat::WeCom => WebFormat::WeCom,
-            AlertFormat::Alertmanager => WebFormat::Alertmanager,
-        };
-        Self {
-            destination: Destination::Web(format, released.url),
-            secret_file: released.secret_file,
-            severity: released.severity,
         }
     }
 }

@@ -64,7 +64,7 @@ struct Structure {
 
 impl Structure {
     fn of(loaded: &Loaded) -> Self {
-        let settings = loaded.settings();
+        let settings = &loaded.config;
         let mut bound = settings.services.clone();
         bound.retain(|_, service| !service.ports.is_empty() || service.container().is_some());
         bound.values_mut().for_each(|service| service.health = None);

@@ -17,8 +17,8 @@ use tempfile::NamedTempFile;
 /// The name of the key ring in the data directory.
 pub const KEYS_FILE_NAME: &str = "keys.json";
 
-use super::config::Config;
 use super::environment::{self, Environment};
+use super::settings::Config;
 
 /// Minimum length in characters. That many hexadecimal digits hold 128 bits.
 const CHARS_MIN: usize = 32;

@@ -1,53 +1,92 @@
-//! The settings that the agent computes with, and their conversion from the released types.
-//!
-//! [`Config`], [`Loaded`] and [`Topology`] are released, so they cannot gain a field or a variant. They carry the newer
-//! settings in `DatabaseUrl` and `Origins`, and report topology `primary` as [`Topology::Shared`]. Only this module
-//! interprets them. A program may change a `Config` before it passes it on, so [`Settings`] is never stored in one:
-//! each released function converts its arguments.
+//! [`Config`]: every setting of one agent, typed, checked and complete, and what follows from several of them.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use std::ops::Deref;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use basic_sql_types::DatabaseUrl;
-
+use crate::sink::SinkSettings;
 use crate::{
-    ApplicationConfig, Config, DatabaseConfig, HttpsConfig, JobSettings, Loaded, OffsiteConfig,
-    PrimaryConfig, RedisConfig, RunOn, ServiceSettings, Topology,
+    AccessConfig, AlertsConfig, ApiConfig, AppConfig, BackupConfig, BufferConfig,
+    CollectionSettings, ComposeConfig, DatabaseConfig, DeployConfig, EventsConfig, FileSettings,
+    ForwardedPort, GossipConfig, HostPort, HttpsConfig, JobSettings, LaunchConfig, LogConfig,
+    LogStoreConfig, NodeConfig, OffsiteConfig, PeerConfig, PrimaryConfig, ProxyConfig,
+    PublicConfig, RedisConfig, ReplicationConfig, RouteSettings, RunOn, ScalingConfig,
+    ServiceSettings, StoreSettings, SyncConfig, TracesConfig,
 };
 
-/// Every setting of one agent. It dereferences to [`Config`] for the sections that are complete there.
-#[derive(Debug, Clone)]
-pub struct Settings {
+/// Every setting of one agent.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Config {
+    /// The node's identity.
+    pub node: NodeConfig,
+    /// The peer port and seeds.
+    pub peer: PeerConfig,
+    /// Gossip and failure detection.
+    pub gossip: GossipConfig,
+    /// The local app.
+    pub app: AppConfig,
+    /// How the agent launches the app.
+    pub launch: LaunchConfig,
     /// The app's database.
-    pub database: DatabaseSettings,
-    /// The further servers, by name. See [`Settings::further_databases`].
+    pub database: DatabaseConfig,
+    /// The further servers, by name. See [`Config::further_databases`].
     pub databases: BTreeMap<String, DatabaseConfig>,
-    /// Whether `[database] migrations` is `pause`.
-    pub pauses_on_migrations: bool,
+    /// The HTTP API and dashboard.
+    pub api: ApiConfig,
+    /// Access control for the API.
+    pub access: AccessConfig,
+    /// The proxy for clients.
+    pub proxy: ProxyConfig,
+    /// Document replication.
+    pub replication: ReplicationConfig,
+    /// Scheduled backups.
+    pub backup: BackupConfig,
+    /// Scaling advice.
+    pub scaling: ScalingConfig,
+    /// Sync tasks.
+    pub sync: SyncConfig,
+    /// Event hooks.
+    pub events: EventsConfig,
+    /// The log level and format.
+    pub log: LogConfig,
+    /// The log store.
+    pub log_store: LogStoreConfig,
+    /// Alert rules and receivers.
+    pub alerts: AlertsConfig,
+    /// Trace export.
+    pub traces: TracesConfig,
+    /// The collections of documents with a policy of their own, by name. For all others [`CollectionSettings::default`]
+    /// holds.
+    pub collections: BTreeMap<String, CollectionSettings>,
+    /// The routes with their own proxy settings, by path.
+    pub routes: BTreeMap<String, RouteSettings>,
+    /// The shared files that are delivered to the app, by name.
+    pub files: BTreeMap<String, FileSettings>,
+    /// The services that receive changes, by name.
+    pub sinks: BTreeMap<String, SinkSettings>,
     /// The stores that stay on one host, by name.
-    pub stores: BTreeMap<String, crate::StoreSettings>,
+    pub stores: BTreeMap<String, StoreSettings>,
     /// The Redis that the agent runs.
     pub redis: Option<RedisConfig>,
     /// Certificates through ACME, and the redirect to HTTPS.
     pub https: HttpsConfig,
     /// The site's own ports and names.
-    pub public: crate::PublicConfig,
+    pub public: PublicConfig,
     /// The app's ports that every node accepts connections on.
-    pub ports: Vec<crate::ForwardedPort>,
+    pub ports: Vec<ForwardedPort>,
     /// The proxy's buffers.
-    pub buffers: crate::BufferConfig,
+    pub buffers: BufferConfig,
     /// The jobs, by name.
     pub jobs: BTreeMap<String, JobSettings>,
     /// The services, by name.
     pub services: BTreeMap<String, ServiceSettings>,
     /// The Compose project whose containers the agent runs.
-    pub compose: Option<crate::ComposeConfig>,
+    pub compose: Option<ComposeConfig>,
+    /// How a version of the app is installed.
+    pub deploy: Option<DeployConfig>,
     /// The replicated directories.
     pub directories: DirectorySettings,
-    /// Which nodes run the app. [`DatabaseSettings::Pages`] implies the writer.
+    /// Which nodes run the app. SQLite with topology `primary` implies the writer.
     pub run_on: RunOn,
     /// The processes of the app and the jobs.
     pub process: ProcessSettings,
@@ -59,32 +98,13 @@ pub struct Settings {
     pub mirror_paths: Vec<PathBuf>,
     /// Off-site and continuous backups, and drills.
     pub offsite: OffsiteConfig,
-    config: Config,
 }
 
-/// The app's database, and how it is replicated. Each `url` includes the password file.
-///
-/// With `auto_adopt`, a new node's own data gives way to the cluster's without an operator.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DatabaseSettings {
-    /// The agent knows of no database.
-    None,
-    /// Topology `per-node`: each node has its own, and the agents replicate rows.
-    PerNode { url: DatabaseUrl, auto_adopt: bool },
-    /// Topology `shared`: all nodes use one that the agents neither run nor replicate.
-    Shared { url: DatabaseUrl },
-    /// Topology `primary` with PostgreSQL or MySQL: each agent runs a server, and one of them is the writer.
-    Server {
-        url: DatabaseUrl,
-        auto_adopt: bool,
-        server: PrimaryConfig,
-    },
-    /// Topology `primary` with SQLite: the agents replicate the writer's pages.
-    Pages { url: DatabaseUrl, auto_adopt: bool },
-}
+/// Another name of [`Config`].
+pub type Settings = Config;
 
 /// The replicated directories.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct DirectorySettings {
     /// By the name that matches them between nodes.
     pub paths: BTreeMap<String, PathBuf>,
@@ -95,7 +115,7 @@ pub struct DirectorySettings {
 }
 
 /// How the processes of the app and the jobs are started.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct ProcessSettings {
     /// Their user.
     pub user: Option<String>,
@@ -113,49 +133,15 @@ pub struct ProcessSettings {
     pub busy_timeout: Duration,
 }
 
-impl Settings {
-    /// Converts the released types.
-    pub fn new(config: &Config, application: &ApplicationConfig) -> Self {
-        let application = application.clone();
-        Self {
-            database: DatabaseSettings::of(config),
-            databases: application.databases,
-            pauses_on_migrations: application.pauses_on_migrations,
-            stores: application.stores,
-            redis: application.redis,
-            https: application.https,
-            public: application.public,
-            ports: application.ports,
-            buffers: application.buffers,
-            jobs: application.jobs,
-            services: application.services,
-            compose: application.compose,
-            directories: DirectorySettings {
-                paths: application.directories,
-                ignore: application.ignore,
-                replicates_wipes: application.replicates_wipes,
-            },
-            run_on: application.run_on,
-            process: ProcessSettings {
-                user: application.user,
-                unit: application.unit,
-                working_dir: application.working_dir,
-                environment_file: application.environment_file,
-                start_timeout: application.start_timeout,
-                trial_timeout: application.trial_timeout,
-                busy_timeout: application.busy_timeout,
-            },
-            dismiss: application.dismiss,
-            mirror: application.mirror,
-            mirror_paths: application.mirror_paths,
-            offsite: application.offsite,
-            config: config.clone(),
-        }
-    }
-
-    /// For a released function or type that takes a [`Config`].
-    pub fn config(&self) -> &Config {
-        &self.config
+impl Config {
+    /// How long a stopping agent waits for requests in flight.
+    pub fn shutdown_timeout(&self) -> Duration {
+        let routes = self
+            .routes
+            .values()
+            .filter_map(|route| route.response_timeout);
+        let longest = routes.fold(self.proxy.response_timeout, Duration::max);
+        self.proxy.shutdown_timeout.unwrap_or(longest)
     }
 
     /// For each of `[databases.NAME]`, its name, and settings in which it is `[database]`. So whatever handles the first
@@ -163,9 +149,8 @@ impl Settings {
     pub fn further_databases(&self) -> impl Iterator<Item = (&str, Self)> {
         self.databases.iter().map(|(name, database)| {
             let mut own = self.clone();
-            own.config.database = database.clone();
-            own.config.node.data_dir = Self::state_of_database(&self.node.data_dir, name);
-            own.database = DatabaseSettings::of(&own.config);
+            own.database = database.clone();
+            own.node.data_dir = Self::state_of_database(&self.node.data_dir, name);
             own.databases.clear();
             own.directories.paths.clear();
             own.redis = None;
@@ -174,7 +159,7 @@ impl Settings {
         })
     }
 
-    /// One of [`Settings::further_databases`].
+    /// One of [`Config::further_databases`].
     pub fn further_database(&self, name: &str) -> Option<Self> {
         let found = self.further_databases().find(|(own, _)| *own == name);
         found.map(|(_, settings)| settings)
@@ -187,8 +172,8 @@ impl Settings {
 
     /// Every database server that the agent runs, that of `[database]` first.
     pub fn database_servers(&self) -> impl Iterator<Item = &PrimaryConfig> {
-        let further = self.databases.values().filter_map(DatabaseConfig::primary);
-        self.database.server().into_iter().chain(further)
+        let further = self.databases.values().flat_map(|own| &own.server);
+        self.database.server.iter().chain(further)
     }
 
     /// Whether the app, a service or a job runs only on the writer, which must then be chosen by majority.
@@ -218,13 +203,13 @@ impl Settings {
     }
 
     /// The forwarded ports of the app and the services.
-    pub fn forwarded_ports(&self) -> impl Iterator<Item = &crate::ForwardedPort> {
+    pub fn forwarded_ports(&self) -> impl Iterator<Item = &ForwardedPort> {
         let services = self.services.values().flat_map(|it| &it.ports);
         self.ports.iter().chain(services)
     }
 
     /// The store that has this port, with its name.
-    pub fn store_at(&self, port: u16) -> Option<(&String, &crate::StoreSettings)> {
+    pub fn store_at(&self, port: u16) -> Option<(&String, &StoreSettings)> {
         let mut stores = self.stores.iter();
         stores.find(|(_, store)| store.address_with(port).is_some())
     }
@@ -260,7 +245,7 @@ impl Settings {
 
     /// The ports that the agent has taken from a Compose project, each with the loopback port that replaces it there.
     pub fn moved_ports(&self) -> BTreeMap<u16, u16> {
-        let own = self.app.url.host_port().map(crate::HostPort::port);
+        let own = self.app.url.host_port().map(HostPort::port);
         let of_proxy = self.public.ports.first().copied().zip(own);
         let forwarded = self.forwarded_ports();
         let forwarded = forwarded.filter_map(|it| Some((it.port, it.local?)));
@@ -277,90 +262,7 @@ impl Settings {
 
     /// Whether the SQLite files in the app's directories are replicated. They need the writer record for themselves.
     pub fn replicates_sqlite_files(&self) -> bool {
-        use DatabaseSettings::{PerNode, Server};
-        self.run_on == RunOn::Writer && !matches!(self.database, PerNode { .. } | Server { .. })
-    }
-}
-
-impl Deref for Settings {
-    type Target = Config;
-
-    fn deref(&self) -> &Config {
-        &self.config
-    }
-}
-
-impl DatabaseSettings {
-    /// Converts the released `[database]`.
-    pub fn of(config: &Config) -> Self {
-        let database = &config.database;
-        let Some(url) = &database.url else {
-            return Self::None;
-        };
-        let auto_adopt = database.auto_adopt();
-        let url = url
-            .parsed()
-            .with_password_file(database.password_file.clone());
-        match (database.primary().cloned(), database.topology) {
-            (Some(server), _) => Self::Server {
-                url,
-                auto_adopt,
-                server,
-            },
-            (None, _) if database.replicates_pages() => Self::Pages { url, auto_adopt },
-            (None, Topology::PerNode) => Self::PerNode { url, auto_adopt },
-            (None, Topology::Shared) => Self::Shared { url },
-        }
-    }
-
-    /// How the agent connects to the database.
-    pub fn url(&self) -> Option<&DatabaseUrl> {
-        match self {
-            Self::None => None,
-            Self::PerNode { url, .. }
-            | Self::Shared { url }
-            | Self::Server { url, .. }
-            | Self::Pages { url, .. } => Some(url),
-        }
-    }
-
-    /// The database's file, if it is SQLite.
-    pub fn sqlite_file(&self) -> Option<&Path> {
-        self.url()?.sqlite_path().map(Path::new)
-    }
-
-    /// The server that the agent runs.
-    pub fn server(&self) -> Option<&PrimaryConfig> {
-        match self {
-            Self::Server { server, .. } => Some(server),
-            _ => None,
-        }
-    }
-
-    /// Whether the topology is `per-node`.
-    pub fn is_per_node(&self) -> bool {
-        matches!(self, Self::PerNode { .. })
-    }
-
-    /// Whether the topology is `primary`.
-    pub fn is_primary(&self) -> bool {
-        matches!(self, Self::Server { .. } | Self::Pages { .. })
-    }
-
-    /// Whether a new node's own data gives way to the cluster's without an operator.
-    pub fn auto_adopt(&self) -> bool {
-        match self {
-            Self::None | Self::Shared { .. } => false,
-            Self::PerNode { auto_adopt, .. }
-            | Self::Server { auto_adopt, .. }
-            | Self::Pages { auto_adopt, .. } => *auto_adopt,
-        }
-    }
-}
-
-impl Loaded {
-    /// The settings as they are now, with any change to [`Loaded::config`].
-    pub fn settings(&self) -> Settings {
-        Settings::new(&self.config, self.application())
+        let is_record_taken = self.database.is_per_node() || self.database.server.is_some();
+        self.run_on == RunOn::Writer && !is_record_taken
     }
 }

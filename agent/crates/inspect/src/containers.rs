@@ -34,10 +34,7 @@ pub fn servers() -> Vec<(Service, Process)> {
 /// For an app in a container that the agent does not run. Any of those servers may be the app's.
 pub(super) fn unknown_servers(settings: &Settings) -> Vec<Finding> {
     let is_covered = |service: Service| match service.is_sql() {
-        true => settings
-            .database
-            .url()
-            .is_some_and(|it| it.endpoint().is_some()),
+        true => settings.database.endpoint().is_some(),
         false => service == Service::Redis && settings.redis.is_some(),
     };
     let uncovered = servers()

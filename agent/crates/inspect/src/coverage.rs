@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use basic_agent_api_types::exact::Finding;
 use basic_agent_api_types::finding::Finding as ReleasedFinding;
 use basic_agent_compose::Compose;
-use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, RunOn, Settings};
+use basic_agent_config::{RunOn, Settings};
 use basic_agent_host::files::PathFacts as _;
 use basic_agent_host::signals::Validity;
 use http::header::HOST;
@@ -118,11 +118,6 @@ impl Known {
 
 impl Inspector {
     /// An inspector for a node with these settings.
-    pub fn new(config: &Config, application: &ApplicationConfig) -> Self {
-        Self::of(Settings::new(config, application))
-    }
-
-    /// Like [`Inspector::new`], from [`Settings`].
     pub fn of(settings: Settings) -> Self {
         let installation = Installation::read(&settings.node.data_dir).inspect_err(
             |error| warn!(%error, "cannot read what the set-up has recorded about the app"),
@@ -447,7 +442,7 @@ impl Inspector {
                 })
             })
             .collect();
-        let is_shared = matches!(self.settings.database, DatabaseSettings::Shared { .. });
+        let is_shared = self.settings.database.is_shared();
         let is_replicated = |it: &&Connection| match it.service.is_sql() {
             true => !is_shared && findings::is_configured(&self.settings, it),
             false => findings::is_relayed(&self.settings, it),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::safety::Safety;
 use basic_agent_api_types::status::Status;
-use basic_agent_config::{Auth, Config, HttpUrl, STATUS_TOKEN_FILE_NAME};
+use basic_agent_config::{Config, HttpUrl, STATUS_TOKEN_FILE_NAME};
 use basic_balancer::Target;
 use basic_balancer::get::{HttpResponse, get};
 use http::HeaderMap;
@@ -36,7 +36,7 @@ pub async fn safety_of(config: &Config) -> Option<Safety> {
 
 fn credentials(config: &Config) -> HeaderMap {
     let token = std::fs::read_to_string(config.node.data_dir.join(STATUS_TOKEN_FILE_NAME)).ok();
-    let token = token.filter(|_| config.access.auth == Auth::Always);
+    let token = token.filter(|_| config.access.auth.is_closed());
     let value = token.and_then(|token| format!("Bearer {token}").parse().ok());
     let headers = value.map(|value| (AUTHORIZATION, value));
     HeaderMap::from_iter(headers)

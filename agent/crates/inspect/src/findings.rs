@@ -4,7 +4,7 @@ use std::path::Path;
 
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::finding::Finding as ReleasedFinding;
-use basic_agent_config::{DatabaseSettings, Settings};
+use basic_agent_config::Settings;
 
 use super::service::{Connection, Service};
 use super::sockets::Address;
@@ -19,10 +19,12 @@ pub(super) const ATTRIBUTES: &str = "attributes";
 pub(super) fn database(settings: &Settings, path: &Path) -> Finding {
     let shown = path.display();
     let next = match &settings.database {
-        DatabaseSettings::None => {
+        database if database.url.is_none() => {
             format!("set [database] url = \"sqlite:{shown}\" and topology = \"primary\"")
         }
-        DatabaseSettings::Pages { .. } => "add its directory to [app] directories".to_owned(),
+        database if database.replicates_pages() => {
+            "add its directory to [app] directories".to_owned()
+        }
         database if database.sqlite_file().is_some() => {
             "set [database] topology = \"primary\", and add its directory to [app] directories"
                 .to_owned()
@@ -55,11 +57,11 @@ pub(super) fn connection(settings: &Settings, connection: &Connection) -> Option
             advice_for_store(settings, "mongodb", address)
         )),
         (true, _) if is_configured(settings, connection) => return None,
-        (true, true) if settings.database.server().is_some() && settings.compose.is_none() => finding.next(format!(
+        (true, true) if settings.database.server.is_some() && settings.compose.is_none() => finding.next(format!(
             "run {} on the writer, whose data becomes the cluster's. Or point every node's app to one such server",
             unmanaged::configure("--add-database", &unmanaged::quoted(address.to_string().as_ref()))
         )),
-        (true, true) if settings.database.url().is_some() => finding.next(format!(
+        (true, true) if settings.database.url.is_some() => finding.next(format!(
             "point every node's app to one {service} server{}",
             advice_for_store(settings, "database", address)
         )),
@@ -98,15 +100,10 @@ pub(super) fn is_relayed(settings: &Settings, connection: &Connection) -> bool {
 }
 
 pub(super) fn is_configured(settings: &Settings, connection: &Connection) -> bool {
-    let further = settings
-        .databases
-        .values()
-        .filter_map(|own| Some(own.url.as_ref()?.parsed()));
-    let mut urls = settings.database.url().cloned().into_iter().chain(further);
-    urls.any(|url| {
-        url.endpoint()
-            .is_some_and(|own| leads_to(own.is_postgres, own.host, own.port, connection))
-    })
+    let databases = settings.databases.values().chain([&settings.database]);
+    databases
+        .filter_map(|database| database.endpoint())
+        .any(|own| leads_to(own.is_postgres, own.host, own.port, connection))
 }
 
 fn leads_to(is_postgres: bool, host: &str, own_port: u16, connection: &Connection) -> bool {

@@ -86,7 +86,7 @@ impl Inspections {
 
     /// Returns only if an inspection panics.
     pub async fn run(self: Arc<Self>) {
-        let settings = self.settings.borrow().settings();
+        let settings = self.settings.borrow().config.clone();
         let changed = Arc::new(Notify::new());
         let news = changed.clone();
         let Ok(mut worker) = spawn_blocking(move || Worker::start(settings, news)).await else {
@@ -104,7 +104,7 @@ impl Inspections {
             }
             let is_due = Instant::now() >= due;
             let is_reloaded = reloads.has_changed().unwrap_or(false);
-            let settings = reloads.borrow_and_update().settings();
+            let settings = reloads.borrow_and_update().config.clone();
             let working = spawn_blocking(move || {
                 if is_reloaded {
                     worker.reload(settings.clone());
@@ -135,7 +135,7 @@ impl Inspections {
             let open = open
                 .take(FINDINGS_MAX)
                 .map(|it| format!("{} on {}, which no setting covers", it.place, self.node));
-            let stores = self.settings.borrow().settings().stores.into_iter();
+            let stores = self.settings.borrow().config.stores.clone().into_iter();
             let open =
                 open.chain(stores.map(|(name, store)| {
                     format!("the store {name}, which stays on {}", store.node)
@@ -173,7 +173,7 @@ impl Inspections {
 
     fn current(&self) -> Report {
         let mut report = self.last.borrow().clone();
-        let settings = self.settings.borrow().settings();
+        let settings = self.settings.borrow().config.clone();
         let directories = self.directories.iter().flat_map(Directories::status);
         let worst = directories.max_by_key(|directory| directory.recent_conflicts);
         let conflicts = worst

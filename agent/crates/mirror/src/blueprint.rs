@@ -82,7 +82,7 @@ impl Blueprint {
         };
         let servers = SERVER_SETTINGS
             .into_iter()
-            .filter(|_| settings.database.url().is_some() || settings.redis.is_some());
+            .filter(|_| settings.database.url.is_some() || settings.redis.is_some());
         let server_settings = capture(Scope {
             roots: servers
                 .chain(["/etc/default/locale", "/etc/locale.conf"])

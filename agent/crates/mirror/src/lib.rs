@@ -54,13 +54,12 @@ impl Parts {
     /// The settings in force. `--detect` lists the app's settings files in `[files]`, but nothing delivers one until an
     /// operator stores a version of it. Until then it is a file like any other, and is left out of that table here.
     fn settings(&self) -> Settings {
-        let mut loaded = self.settings.borrow().clone();
+        let mut settings = self.settings.borrow().config.clone();
         let delivered = self.files.managed_paths();
-        loaded
-            .config
+        settings
             .files
             .retain(|_, file| delivered.contains(&file.path));
-        loaded.settings()
+        settings
     }
 }
 

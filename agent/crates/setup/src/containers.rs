@@ -226,13 +226,8 @@ async fn create_account(
         Some(name) => settings.further_database(name).ok_or_else(unplanned)?,
         None => settings.clone(),
     };
-    let user = own
-        .database
-        .url()
-        .and_then(|it| it.endpoint())
-        .ok_or_else(unplanned)?
-        .user;
-    let password = own.config().database.password_file.as_ref();
+    let user = own.database.endpoint().ok_or_else(unplanned)?.user;
+    let password = own.database.password_file.as_ref();
     let password = paths::read_to_string(password.ok_or_else(unplanned)?)?;
     let account = format!("{user}@'127.0.0.1'");
     let statements = format!(

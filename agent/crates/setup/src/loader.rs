@@ -59,7 +59,11 @@ impl Loader {
             io::Result::Ok((agent.stderr(output).spawn()?, api, file))
         };
         let (child, api, _settings) = spawn().map_err(about(&log))?;
-        let redis = node.settings().redis.map(|it| redis_access(&it, ""));
+        let redis = node
+            .config
+            .redis
+            .as_ref()
+            .map(|redis| redis_access(redis, ""));
         let mut this = Self {
             child,
             api,
@@ -70,7 +74,7 @@ impl Loader {
         loop {
             let status = block_on(fetch::status_at(api))?;
             let is_open = |status: &basic_agent_api_types::status::Status| status.ready;
-            let has_further = !node.application().databases.is_empty();
+            let has_further = !node.config.databases.is_empty();
             let safety = has_further
                 .then(|| block_on(fetch::safety_at(api)))
                 .transpose()?;

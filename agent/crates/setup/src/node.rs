@@ -59,7 +59,7 @@ impl NewNode {
     pub(crate) fn new(file: PathBuf, loaded: Loaded) -> Self {
         Self {
             file,
-            settings: loaded.settings(),
+            settings: loaded.config.clone(),
             loaded,
         }
     }
@@ -108,7 +108,7 @@ impl NewNode {
             environment: Environment::default(),
             flags: flags.collect(),
         };
-        let absolute = absolute_paths(&Config::load(&sources)?.settings())?;
+        let absolute = absolute_paths(&Config::load(&sources)?.config)?;
         sources.flags.extend(absolute);
         Ok(Self::new(file, Config::load(&sources)?))
     }
@@ -264,7 +264,7 @@ fn absolute_paths(settings: &Settings) -> Result<Vec<FlagValue>, SetupError> {
             format_args!("sqlite:{}", full(path.into())?.display()),
         ));
     }
-    if let Some(server) = settings.database.server() {
+    if let Some(server) = &settings.database.server {
         flags.push(flag(
             "--database-dir",
             full(server.data_dir.clone())?.display(),

@@ -35,8 +35,9 @@ pub fn check(settings: &Settings, is_strict: bool, output: &mut dyn Operator) ->
 
 /// Checks the ports and the app. It leaves out the database, whose server may be about to be taken over.
 pub(crate) fn check_ports(settings: &Settings, output: &mut dyn Operator) -> Result<(), Error> {
-    let mut config = settings.config().clone();
+    let mut config = settings.clone();
     config.database.url = None;
+    config.database.server = None;
     examine(config, settings, true, output)
 }
 
@@ -46,7 +47,7 @@ pub(crate) fn check_config(
     is_strict: bool,
     output: &mut dyn Operator,
 ) -> Result<(), Error> {
-    examine(settings.config().clone(), settings, is_strict, output)
+    examine(settings.clone(), settings, is_strict, output)
 }
 
 fn examine(

@@ -86,7 +86,7 @@ pub fn serve(rpc: &Rpc, cluster: &Cluster, settings: watch::Receiver<Loaded>) {
         let all = members.members();
         let running = all.iter().filter(|it| it.live && it.state.is_running());
         let members = running.map(|it| (it.id.to_string(), it.peer)).collect();
-        let settings = settings.borrow().settings();
+        let settings = settings.borrow().config.clone();
         async move {
             let version = database_version(&settings).await.ok().flatten();
             let servers = crate::apply::servers::requirements(&settings).await;
@@ -137,7 +137,7 @@ pub(crate) async fn database_version(settings: &Settings) -> Result<Option<Strin
             .map_err(|error| Error::Failed(error.to_string()));
     }
     let Some(server) =
-        primary::settings(settings, "").filter(|_| settings.database.server().is_some())
+        primary::settings(settings, "").filter(|_| settings.database.server.is_some())
     else {
         return Ok(None);
     };
@@ -270,7 +270,11 @@ fn any_port(to: SocketAddr) -> SocketAddr {
 }
 
 pub(crate) fn measure(settings: &Settings) -> Survey {
-    let server = settings.database.server().map(|it| it.data_dir.as_path());
+    let server = settings
+        .database
+        .server
+        .as_ref()
+        .map(|it| it.data_dir.as_path());
     let directories = settings.directories.paths.iter();
     let access = |path: &Path| NamedAccess::of_directory(&path.metadata().ok()?, path).ok();
     Survey {
@@ -280,7 +284,9 @@ pub(crate) fn measure(settings: &Settings) -> Survey {
             .collect(),
         database_bytes: server.or(settings.database.sqlite_file()).and_then(size_of),
         further_bytes: (settings.databases.iter())
-            .filter_map(|(name, own)| Some((name.clone(), size_of(&own.primary()?.data_dir)?)))
+            .filter_map(|(name, own)| {
+                Some((name.clone(), size_of(&own.server.as_ref()?.data_dir)?))
+            })
             .collect(),
         directory_bytes: directories
             .filter_map(|(name, path)| Some((name.to_string(), size_of(path)?)))

@@ -7,7 +7,6 @@ use std::process::Stdio;
 use basic_agent_backup::continuous::Location;
 use basic_agent_backup::restore::{Purpose, Recovery, Remainder};
 use basic_agent_backup::standby::StandbyFiles;
-use basic_agent_config::DatabaseSettings;
 use basic_os::paths::{self, Intent};
 use jiff::Timestamp;
 
@@ -51,7 +50,7 @@ fn check_purpose(
     node: &NewNode,
 ) -> Result<()> {
     let settings = &node.settings;
-    let is_shared = matches!(settings.database, DatabaseSettings::Shared { .. });
+    let is_shared = settings.database.is_shared();
     let refusal = match (recovery.purpose, plan.crontab.first()) {
         (Purpose::Replacement, _) => return Ok(()),
         (_, Some(line)) if !request.is_service => refuse(
@@ -153,13 +152,13 @@ pub(crate) fn steps(recovery: &Recovery, node: &NewNode) -> Result<Vec<Step>> {
             Takeover::reversal(settings)
         );
         steps.push(Step::Task(Task::Protect { reversal }));
-        if let Some(server) = database.server() {
+        if let Some(server) = &database.server {
             let step = set_aside(&server.data_dir, &time)?;
             previous.clone_from(&step.saved);
             steps.push(Step::SetAside(step));
         }
         for (name, own) in &settings.databases {
-            if let Some(server) = own.primary() {
+            if let Some(server) = &own.server {
                 let step = set_aside(&server.data_dir, &time)?;
                 further.extend(step.saved.clone().map(|saved| (name.clone(), saved)));
                 steps.push(Step::SetAside(step));
@@ -183,7 +182,7 @@ pub(crate) fn steps(recovery: &Recovery, node: &NewNode) -> Result<Vec<Step>> {
 
 /// Only the first set-up moves a server's own data aside, and a promotion needs its directory empty.
 fn require_no_new_server(node: &NewNode) -> Result<()> {
-    let followed = crate::node::existing(&node.file)?.settings().databases;
+    let followed = crate::node::existing(&node.file)?.config.databases;
     let mut names = node.settings.databases.keys();
     match names.find(|name| !followed.contains_key(*name)) {
         Some(name) => Err(refuse(
@@ -198,10 +197,7 @@ fn require_no_new_server(node: &NewNode) -> Result<()> {
 
 /// A standby site makes its directories equal to the other site's, which would delete this host's own files in a new one.
 fn require_new_directories_empty(node: &NewNode) -> Result<()> {
-    let followed = crate::node::existing(&node.file)?
-        .settings()
-        .directories
-        .paths;
+    let followed = crate::node::existing(&node.file)?.config.directories.paths;
     let directories = node.settings.directories.paths.values();
     for directory in directories.filter(|new| !followed.values().any(|it| it == *new)) {
         let entries =
@@ -222,14 +218,11 @@ fn require_new_directories_empty(node: &NewNode) -> Result<()> {
 fn describe(recovery: &Recovery, node: &NewNode) -> Vec<String> {
     let place = &recovery.location;
     let mut lines = Vec::new();
-    match &node.settings.database {
-        DatabaseSettings::Shared { .. } => {
-            lines.push("leave the shared database as it is, unless it is empty".to_owned());
-        }
-        DatabaseSettings::PerNode { url, .. } if url.sqlite_path().is_none() => {
-            lines.push("save this host's own database, and replace it".to_owned());
-        }
-        _ => {}
+    let database = &node.settings.database;
+    if database.is_shared() {
+        lines.push("leave the shared database as it is, unless it is empty".to_owned());
+    } else if database.is_per_node() && database.sqlite_file().is_none() {
+        lines.push("save this host's own database, and replace it".to_owned());
     }
     if recovery.purpose == Purpose::StandbySite {
         lines.push(format!(
@@ -264,10 +257,10 @@ pub(crate) fn run(
         return standby.create(recovery).map_err(about(data_dir));
     }
     let database = &node.settings.database;
-    let server = database.server().map(|it| &it.data_dir);
+    let server = database.server.as_ref().map(|it| &it.data_dir);
     let redis = &node.settings.redis;
     let set_aside = further.iter().filter_map(|(name, previous)| {
-        let server = node.settings.databases.get(name)?.primary()?;
+        let server = node.settings.databases.get(name)?.server.as_ref()?;
         Some((&server.data_dir, previous.as_path()))
     });
     let set_aside = Vec::from_iter(server.zip(previous).into_iter().chain(set_aside));
@@ -287,7 +280,7 @@ pub(crate) fn run(
     let remainder = Remainder(scratch.path().to_owned());
     let is_replayed = block_on(recovery.replay(&node.settings, &remainder, output))??;
     let loader = Loader::start(&node.loaded, hold)?;
-    let is_shared = matches!(database, DatabaseSettings::Shared { .. });
+    let is_shared = database.is_shared();
     let loaded = block_on(async {
         if is_replayed {
             remainder.load(loader.api, output).await?;

@@ -65,7 +65,7 @@ fn finish_promotion(
     }
     let loader = Loader::start(loaded, Stdio::null())?;
     let remainder = files.remainder();
-    let has_redis = loaded.settings().redis.is_some();
+    let has_redis = loaded.config.redis.is_some();
     let outcome = block_on(async {
         remainder.load(loader.api, output).await?;
         if has_redis {

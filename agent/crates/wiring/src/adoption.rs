@@ -9,7 +9,7 @@ use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
-use basic_agent_config::{Config, DatabaseSettings};
+use basic_agent_config::Config;
 use basic_os::atomic::sync_parent;
 use basic_os::backoff::Backoff;
 use basic_primary::Primary;
@@ -44,7 +44,7 @@ pub(crate) fn task_below(
 ) -> impl Future<Output = ()> + Send + use<> {
     let mark = config.node.data_dir.join(FILE_NAME);
     let replaced = data_dir.join(REPLACED_FILE_NAME);
-    let is_enabled = DatabaseSettings::of(config).auto_adopt();
+    let is_enabled = config.database.auto_adopt;
     async move {
         if matches!(mark.try_exists(), Ok(false)) {
             tokio::select! {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use basic_agent_config::{Auth, Installation, KEYS_FILE_NAME, Loaded, VERSION_FILE_NAME, upgrade};
+use basic_agent_config::{Installation, KEYS_FILE_NAME, Loaded, VERSION_FILE_NAME, upgrade};
 use basic_agent_control::generation::Generation;
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_peer::Connector;
@@ -147,7 +147,7 @@ pub async fn ask(connector: &Connector, address: SocketAddr) -> io::Result<Choic
 /// # Errors
 /// If a file of the data directory, the database's password or the app's variables cannot be read.
 pub fn for_recovery(loaded: &Loaded) -> io::Result<Choices> {
-    let settings = loaded.settings();
+    let settings = &loaded.config;
     let keys = fs::read_to_string(settings.node.data_dir.join(KEYS_FILE_NAME))?;
     let version = match fs::read_to_string(settings.node.data_dir.join(VERSION_FILE_NAME)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -194,7 +194,7 @@ pub fn identity(path: &Path) -> Option<String> {
 }
 
 fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
-    let settings = loaded.settings();
+    let settings = &loaded.config;
     let content = |path: &Option<PathBuf>| path.as_deref().map(text::read).transpose();
     let installation = Installation::read(&settings.node.data_dir)?;
     let files = installation.configuration.iter();
@@ -213,7 +213,7 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
         .parse::<DocumentMut>()
         .map_err(invalid)?;
     // The new node would be open until it has the cluster's records.
-    if loaded.is_closed_by_command() && loaded.config.access.auth != Auth::Always {
+    if loaded.is_closed_by_command() && !settings.access.auth.is_closed() {
         tables.entry("api").or_insert(toml_edit::table())["auth"] = toml_edit::value("accounts");
     }
     let text = tables.to_string();
@@ -238,7 +238,7 @@ fn read(loaded: &Loaded, has_files: fn(&str) -> bool) -> io::Result<Choices> {
         generation: Generation::default(),
         version: None,
         owners: BTreeMap::new(),
-        password: content(&loaded.config.database.password_file)?,
+        password: content(&settings.database.password_file)?,
         environment: content(&settings.process.environment_file)?,
         digests: files
             .filter_map(|path| Some((path.clone(), digest(path)?)))

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::candidacy::Duty;
 use basic_agent_control::conditions::Conditions;
-use basic_balancer::{EndpointId, GateFuture, Proxy, WriteGate, WritePermit};
+use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_membership::{Cluster, MemberState};
 use basic_os::pace;
 use basic_primary::Primary;
@@ -19,7 +19,7 @@ use tracing::debug;
 
 use super::writer::for_client;
 use super::{peers, readiness, stores, witnesses};
-use basic_agent_config::{Config, DatabaseSettings, DatabaseUrl, Topology, WITNESS_LABEL, Writes};
+use basic_agent_config::{Config, WITNESS_LABEL, Writes};
 use basic_agent_control::records::{RecordError, Records, System};
 use basic_agent_peer::{Connector, Incoming, Protocol};
 
@@ -33,14 +33,13 @@ const FIRST_STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The settings of replication; `None` without `[database] url`.
 pub fn settings(config: &Config, node: &str) -> Option<basic_sql::Config> {
-    let database = DatabaseSettings::of(config);
     let options = &config.database;
     Some(basic_sql::Config {
         node: node.to_owned(),
-        url: database.url()?.clone(),
-        install_url: options.install_url.as_ref().map(DatabaseUrl::parsed),
+        url: options.connection_url()?,
+        install_url: options.install_url.as_ref().map(|url| url.parsed().clone()),
         // In topology `primary` too, all nodes use one database, and no rows are replicated.
-        shared: !database.is_per_node(),
+        shared: !options.is_per_node(),
         exclude: options.exclude.clone(),
         writes_anywhere: options.writes == Writes::Anywhere,
         require_majority: options.require_majority,
@@ -137,23 +136,6 @@ pub(crate) fn without_peers(
         connect,
         Some(primary),
     ))
-}
-
-/// Sends the proxy's writes through the database, unless all nodes share it.
-pub async fn gate(proxy: Proxy, database: Option<&Database>, config: &Config) -> Proxy {
-    match write_gate(database, config).await {
-        Some(gate) => proxy.with_write_gate(gate),
-        None => proxy,
-    }
-}
-
-/// The gate that [`gate`] installs.
-pub async fn write_gate(
-    database: Option<&Database>,
-    config: &Config,
-) -> Option<Arc<dyn WriteGate>> {
-    let database = database.filter(|_| config.database.topology == Topology::PerNode)?;
-    Some(per_node_gate(database).await)
 }
 
 /// The gate of topology `per-node`.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
-use basic_agent_config::{ApplicationConfig, Config, Settings};
+use basic_agent_config::Settings;
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
@@ -32,11 +32,6 @@ const IDLE_LAG_MAX: Duration = Duration::from_millis(500);
 const SERVING_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// The settings; `None` on a node without directories.
-pub fn settings(config: &Config, app: &ApplicationConfig) -> Option<basic_directories::Config> {
-    settings_for(&Settings::new(config, app))
-}
-
-/// Like [`settings`], from [`Settings`].
 pub fn settings_for(settings: &Settings) -> Option<basic_directories::Config> {
     let directories = &settings.directories;
     if directories.paths.is_empty() || settings.node.is_witness() {

@@ -38,7 +38,7 @@ impl Monitored for Forwarding {
             .forwarder
             .address(Instant::now())
             .map(|it| it.to_string());
-        let is_reported = |it: &String| !self.settings.borrow().settings().dismiss.contains(it);
+        let is_reported = |it: &String| !self.settings.borrow().config.dismiss.contains(it);
         let finding = |address: String| {
             Finding::warning(Kind::ProxyUntrusted, format!("the app takes {address} for all of its clients"))
                 .about(&self.node)

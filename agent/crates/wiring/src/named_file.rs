@@ -59,8 +59,8 @@ impl fmt::Debug for NamedFile {
 /// The absolute paths in the commands of deployments and jobs, each with whether it is an argument. What the cluster
 /// replicates is left out, and so are the commands that run in a container.
 pub fn in_commands(loaded: &Loaded) -> Vec<(PathBuf, bool)> {
-    let settings = loaded.settings();
-    let deploy = &loaded.application().deploy;
+    let settings = &loaded.config;
+    let deploy = &settings.deploy;
     let mut commands = Vec::from_iter(deploy.iter().map(|deploy| deploy.update.words()));
     if settings.compose.is_none() {
         commands.extend(deploy.iter().map(|deploy| deploy.migrate.words()));

@@ -7,14 +7,13 @@ use std::time::Duration;
 use basic_agent_api_types::candidacy::{
     ConditionKind, Duty, NodeCondition, Rank, Symptom, candidacy,
 };
-use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, HostPort, RunOn, Settings};
+use basic_agent_config::{Config, HostPort, RunOn, Settings};
 use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_agent_peer::Incoming;
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_directories::Directories;
-use basic_membership::Cluster;
 use basic_os::pace;
 use basic_primary::HostReport;
 use basic_primary::{Launcher, Primary};
@@ -32,14 +31,14 @@ const OBSERVATION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings of the server or the SQLite file; `None` unless the topology is `primary`.
 pub fn settings(config: &Config, node: &str) -> Option<basic_primary::Config> {
-    let database = DatabaseSettings::of(config);
+    let database = &config.database;
     if !database.is_primary() {
         return None;
     }
     let directory = config.node.data_dir.join("database");
-    let mut own = basic_primary::Config::new(node, database.url().cloned(), directory);
-    own.is_disposable = database.auto_adopt();
-    if let DatabaseSettings::Server { server, .. } = database {
+    let mut own = basic_primary::Config::new(node, database.connection_url(), directory);
+    own.is_disposable = database.auto_adopt;
+    if let Some(server) = database.server.clone() {
         own.data_dir = server.data_dir;
         own.command = server.command.words().to_vec();
         own.socket = server.socket;
@@ -53,16 +52,13 @@ pub fn settings(config: &Config, node: &str) -> Option<basic_primary::Config> {
 /// Like [`settings`], or settings without a database if the app needs a writer that no database chooses.
 fn settings_for(settings: &Settings, node: &str) -> Option<basic_primary::Config> {
     let needs_writer = settings.needs_writer() || settings.redis.is_some();
-    let mut own = match settings.database {
-        DatabaseSettings::Server { .. } | DatabaseSettings::Pages { .. } => {
-            self::settings(settings, node)?
-        }
-        DatabaseSettings::None | DatabaseSettings::Shared { .. }
-            if needs_writer && !settings.node.is_witness() =>
-        {
-            basic_primary::Config::new(node, None, settings.node.data_dir.join("database"))
-        }
-        _ => return None,
+    let database = &settings.database;
+    let mut own = if database.is_primary() {
+        self::settings(settings, node)?
+    } else if needs_writer && !database.is_per_node() && !settings.node.is_witness() {
+        basic_primary::Config::new(node, None, settings.node.data_dir.join("database"))
+    } else {
+        return None;
     };
     own.has_app_on_all_nodes = runs_on_all_nodes(settings);
     own.serves_only_on_writer = settings.run_on == RunOn::Writer;
@@ -79,29 +75,6 @@ pub(crate) fn runs_on_all_nodes(settings: &Settings) -> bool {
             .services
             .values()
             .any(|it| it.run_on != RunOn::Writer)
-}
-
-/// Whether the SQLite files in the app's directories are replicated. They need the writer record for themselves.
-pub fn replicates_sqlite_files(config: &Config, application: &ApplicationConfig) -> bool {
-    Settings::new(config, application).replicates_sqlite_files()
-}
-
-/// Returns the handle, and the task to spawn once the other members have been discovered. `own` is
-/// this node's peer address.
-pub fn open(
-    config: &Config,
-    application: &ApplicationConfig,
-    (cluster, own, rpc): (&Cluster, SocketAddr, &Rpc),
-    records: Records,
-    voter: Voter,
-    directories: Option<Directories>,
-    launcher: Launcher,
-) -> Option<(Primary, impl Future<Output = ()> + Send + use<>)> {
-    let settings = Settings::new(config, application);
-    let conditions = Conditions::new(cluster.clone());
-    let opened = OpenedPrimary::new(&settings, &conditions, rpc, voter, launcher)?;
-    let handle = opened.primary.clone();
-    Some((handle, opened.run(own, records, directories)))
 }
 
 /// A [`Primary`] that does not run yet. The database and the directories are built from it, and its task needs the

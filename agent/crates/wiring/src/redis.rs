@@ -9,12 +9,11 @@ use basic_agent_api_types::candidacy::{Duty, Rank};
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::finding::Severity;
-use basic_agent_config::{ApplicationConfig, Config, RedisConfig, Settings};
+use basic_agent_config::{RedisConfig, Settings};
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
-use basic_membership::Cluster;
 use basic_primary::Launcher;
 use basic_primary::redis::{self, Redis};
 use basic_writer::Voter;
@@ -40,29 +39,11 @@ pub struct RedisNode {
 }
 
 impl RedisNode {
-    /// Returns the handle and its task. `cluster_voter` is that of the cluster's writer record.
+    /// Returns the handle and its task. `cluster_voter` is that of the cluster's writer record, and `address` is
+    /// this node's peer address.
     ///
     /// # Errors
     /// If the stored record cannot be read.
-    pub fn open(
-        (config, application): (&Config, &ApplicationConfig),
-        (cluster, address, rpc, records): (&Cluster, SocketAddr, &Rpc, &Records),
-        cluster_voter: Option<Voter>,
-        launcher: Launcher,
-    ) -> io::Result<(Self, BoxFuture<'static, ()>)> {
-        let settings = Settings::new(config, application);
-        Self::new(
-            &settings,
-            Conditions::new(cluster.clone()),
-            address,
-            rpc.clone(),
-            records.clone(),
-            cluster_voter,
-            launcher,
-        )
-    }
-
-    /// Like [`RedisNode::open`], from [`Settings`]. `address` is this node's peer address.
     pub fn new(
         settings: &Settings,
         conditions: Conditions,

@@ -94,7 +94,7 @@ impl Reloader {
         })
     }
 
-    /// All settings in force, also those that [`Config`] lacks.
+    /// The settings in force, with their origins.
     pub fn loaded(&self) -> watch::Receiver<Loaded> {
         self.loaded.subscribe()
     }

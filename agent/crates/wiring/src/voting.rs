@@ -6,7 +6,7 @@ use std::path::{PathBuf, absolute};
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
-use basic_agent_config::{ApplicationConfig, Config, DatabaseSettings, Settings};
+use basic_agent_config::Settings;
 use basic_agent_control::operations::apply::removed_names;
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
@@ -27,35 +27,11 @@ const METHOD: &str = "writer.messages";
 /// The low bits of a node's id are random, and the others are the time of its first start.
 const ID_RANDOM_BITS: u32 = 20;
 
-/// Like [`open_with`], without records.
-///
-/// # Errors
-/// If the stored record cannot be read.
-pub fn open(
-    config: &Config,
-    application: &ApplicationConfig,
-    cluster: &Cluster,
-    rpc: &Rpc,
-) -> io::Result<Option<(Voter, impl Future<Output = ()> + Send + use<>)>> {
-    open_with(config, application, cluster, rpc, None)
-}
-
 /// Returns this node's voter and the task that runs it, if it is a witness or its cluster has a writer.
 /// Without `records`, a removal counts only if gossip has seen the node since this agent started.
 ///
 /// # Errors
 /// If the stored record cannot be read.
-pub fn open_with(
-    config: &Config,
-    application: &ApplicationConfig,
-    cluster: &Cluster,
-    rpc: &Rpc,
-    records: Option<Records>,
-) -> io::Result<Option<(Voter, impl Future<Output = ()> + Send + use<>)>> {
-    open_voter(&Settings::new(config, application), cluster, rpc, records)
-}
-
-/// Like [`open_with`], from [`Settings`].
 pub fn open_voter(
     settings: &Settings,
     cluster: &Cluster,
@@ -63,12 +39,8 @@ pub fn open_voter(
     records: Option<Records>,
 ) -> io::Result<Option<(Voter, impl Future<Output = ()> + Send + use<>)>> {
     let is_witness = settings.node.is_witness();
-    let has_writer = match settings.database {
-        DatabaseSettings::None | DatabaseSettings::Shared { .. } => {
-            settings.needs_writer() || settings.redis.is_some()
-        }
-        _ => true,
-    };
+    let has_writer =
+        settings.database.is_replicated() || settings.needs_writer() || settings.redis.is_some();
     if !is_witness && !has_writer {
         return Ok(None);
     }
@@ -186,7 +158,7 @@ async fn on_own_thread(voting: impl Future<Output = ()> + Send + 'static) {
 /// The directories on whose disks a write depends.
 pub(crate) fn disks(settings: &Settings) -> Vec<PathBuf> {
     let mut directories = vec![settings.node.data_dir.clone()];
-    if let Some(server) = settings.database.server() {
+    if let Some(server) = &settings.database.server {
         directories.extend([server.data_dir.clone(), server.data_dir.join("pg_wal")]);
     }
     let file = settings.database.sqlite_file();

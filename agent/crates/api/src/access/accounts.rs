@@ -108,8 +108,7 @@ impl Accounts {
         let earlier = known.remove(&user).and_then(|it| it.identity);
         let loaded = self.loaded.borrow().clone();
         let found = spawn_blocking(move || {
-            let identity =
-                Identity::find(user, &loaded.application().accounts.admin_group, earlier);
+            let identity = Identity::find(user, &loaded.config.access.admin_group, earlier);
             (classify(&loaded, user, identity.as_ref()), identity)
         });
         let (class, identity) = found.await.unwrap_or((Class::Other, None));

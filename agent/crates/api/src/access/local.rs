@@ -66,7 +66,8 @@ impl LocalAccess {
     /// Whether requests without a token are judged by their account. `auth = "always"` is stricter, and stays.
     pub(super) fn goes_by_accounts(&self) -> bool {
         match self.loaded.config.access.auth {
-            Auth::Always => self.loaded.application().accounts.is_closed,
+            Auth::Accounts => true,
+            Auth::Always => false,
             Auth::Auto | Auth::Remote => self.is_closed_by_command.load(Relaxed),
         }
     }
@@ -127,7 +128,7 @@ impl LocalAccess {
     }
 
     fn is_closed(&self) -> bool {
-        self.loaded.config.access.auth == Auth::Always || self.goes_by_accounts()
+        self.loaded.config.access.auth.is_closed() || self.goes_by_accounts()
     }
 
     /// Applies the record, and copies it to a file for `doctor`, joining nodes and backups. Returns whether that worked.
@@ -166,7 +167,7 @@ impl std::fmt::Debug for LocalAccess {
 
 /// With `auth = "always"`, `init` and `join` have no other way to see whether the agent has started well.
 fn write_status_token(loaded: &Loaded) -> io::Result<Option<String>> {
-    if loaded.config.access.auth != Auth::Always || loaded.application().accounts.is_closed {
+    if loaded.config.access.auth != Auth::Always {
         return Ok(None);
     }
     let token = blake3::Hash::from_bytes(rand::random()).to_string();

@@ -92,7 +92,7 @@ impl Deployments {
         self.parts
             .loaded
             .borrow()
-            .application()
+            .config
             .deploy
             .clone()
             .ok_or_else(missing)

@@ -10,7 +10,6 @@ use basic_agent_api_types::autopilot::ProcessState;
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_api_types::deploy::{Deployment, DeploymentState};
 use basic_agent_api_types::rfc3339;
-use basic_agent_config::DatabaseSettings;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
@@ -475,8 +474,7 @@ impl Deployments {
     /// Whether the app's database is in files that only the writer may change.
     pub(super) fn migrates_on_writer(&self) -> bool {
         let settings = &self.parts.settings;
-        settings.replicates_sqlite_files()
-            && !matches!(settings.database, DatabaseSettings::Shared { .. })
+        settings.replicates_sqlite_files() && !settings.database.is_shared()
     }
 
     fn is_named_writer(&self) -> bool {

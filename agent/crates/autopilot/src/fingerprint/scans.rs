@@ -83,7 +83,7 @@ impl Scans {
     pub(crate) fn tagged_project(&self) -> Option<&Compose> {
         let loaded = self.settings.borrow();
         let has_script = loaded
-            .application()
+            .config
             .deploy
             .iter()
             .any(|deploy| !deploy.update.words().is_empty());
@@ -92,7 +92,7 @@ impl Scans {
 
     /// `[app] dismiss`.
     pub(crate) fn dismissed(&self) -> Vec<String> {
-        self.settings.borrow().application().dismiss.clone()
+        self.settings.borrow().config.dismiss.clone()
     }
 
     /// Scans again, unless the last scan is younger than `age`, or nothing has changed since. An `age` of zero relies on
@@ -117,13 +117,13 @@ impl Scans {
                 .is_none_or(|(validity, _)| !validity.lasts())
         {
             of_places.follow_unit_files();
-            unit = Some(match &loaded.application().unit {
+            unit = Some(match &loaded.config.process.unit {
                 Some(name) => UnitFacts::of(name).await?,
                 None => UnitFacts::default(),
             });
         }
         let images = match &self.compose {
-            Some(compose) => Images::of(compose, loaded.application().mirror).await?,
+            Some(compose) => Images::of(compose, loaded.config.mirror).await?,
             None => Images::default(),
         };
         if let Some(last) = &state.last
@@ -137,11 +137,11 @@ impl Scans {
         let cost = self.cost.clone();
         // The scan keeps the lock, so that a caller's timeout does not start a second one.
         let scanning = spawn_blocking(move || {
-            let settings = loaded.settings();
+            let settings = &loaded.config;
             if let Some(unit) = unit {
                 state.places = Some((
                     of_places,
-                    Places::new(&settings, loaded.file.as_deref(), unit),
+                    Places::new(settings, loaded.file.as_deref(), unit),
                 ));
             }
             let (_, places) = state
@@ -152,7 +152,7 @@ impl Scans {
             let mut files = Validity::begin(Duration::ZERO);
             Tasks::of(&loaded).follow(&mut files);
             places.others.extend_from_slice(&images.places);
-            places.exempted = exempted(&settings, &mut files);
+            places.exempted = exempted(settings, &mut files);
             let mut hashes = state.scanner.scan(&places, &mut files);
             *cost.lock() = state.scanner.cost;
             let directory = places.directory.unwrap_or_default();

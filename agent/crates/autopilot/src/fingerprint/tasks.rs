@@ -24,7 +24,7 @@ pub(super) struct Tasks {
 
 impl Tasks {
     pub(super) fn of(loaded: &Loaded) -> Self {
-        let settings = loaded.settings();
+        let settings = &loaded.config;
         let services = settings.services.iter();
         let on_writer = services.filter(|(_, it)| it.run_on == RunOn::Writer);
         let names = settings.jobs.keys().chain(on_writer.map(|(name, _)| name));

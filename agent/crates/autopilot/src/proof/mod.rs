@@ -428,7 +428,7 @@ impl Proofs {
     }
 
     fn settings(&self) -> Settings {
-        self.parts.settings.borrow().settings()
+        self.parts.settings.borrow().config.clone()
     }
 
     fn writer(&self) -> Option<String> {

@@ -55,7 +55,7 @@ impl Rollouts {
     }
 
     async fn replace_tasks(&self) -> Result<(), String> {
-        let settings = self.parts.reloader.loaded().borrow().settings();
+        let settings = self.parts.reloader.loaded().borrow().config.clone();
         let supervisor = self.parts.apps.supervisor();
         let changes = supervisor.changes(&settings);
         let mut turn = None;

@@ -166,7 +166,7 @@ impl Supervisor {
             }
         }
         if must_pass {
-            self.app().confirm_app_health(settings.config()).await?;
+            self.app().confirm_app_health(settings).await?;
         }
         Ok(())
     }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use basic_agent_config::{Config, DatabaseSettings, OffsiteConfig, Settings, StorageUrl};
+use basic_agent_config::{Config, OffsiteConfig, Settings, StorageUrl};
 use basic_os::paths::{self, Intent};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -73,10 +73,8 @@ impl Plan {
     pub const VARIABLE: &str = "BASIC_AGENT_DRILL_PLAN";
 
     pub(super) fn new(config: &Config, offsite: &OffsiteConfig) -> Self {
-        let database = DatabaseSettings::of(config);
-        let server = database.server();
         // A server's user cannot enter the agent's data directory.
-        let scratch = match server {
+        let scratch = match &config.database.server {
             Some(server) => {
                 let data = paths::canonicalize(&server.data_dir, Intent::Write);
                 let data = data.unwrap_or_else(|_| server.data_dir.components().collect());
@@ -132,13 +130,14 @@ impl Plan {
 
 impl PlannedDatabase {
     fn of(config: &Config) -> Option<Self> {
-        let database = DatabaseSettings::of(config);
+        let database = &config.database;
         Some(Self {
-            url: config.database.url.as_ref()?.expose().to_owned(),
-            password_file: config.database.password_file.clone(),
+            url: database.url.as_ref()?.expose().to_owned(),
+            password_file: database.password_file.clone(),
             is_primary: database.is_primary(),
             server: database
-                .server()
+                .server
+                .as_ref()
                 .map(|it| (it.data_dir.clone(), it.command.words().to_vec())),
         })
     }

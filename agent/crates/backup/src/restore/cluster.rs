@@ -71,7 +71,7 @@ impl<'a> Cluster<'a> {
             .into_iter()
             .chain(further)
         {
-            let server = settings.database.server();
+            let server = settings.database.server.as_ref();
             if let Some(server) = server.and_then(|_| primary::settings(&settings, "")) {
                 let begun = this.begin_replay(name, server).await;
                 let server = Server {

@@ -52,7 +52,7 @@ impl PointInTime {
         key_file: Option<&Path>,
         sources: &Sources,
     ) -> Result<Self, Error> {
-        let settings = Config::load(sources)?.settings();
+        let settings = Config::load(sources)?.config;
         let mut offsite = settings.offsite.clone();
         offsite.key_file = key_file.map(Path::to_owned).or(offsite.key_file);
         let location = match place.map(|path| (path, path.to_str())) {
@@ -136,7 +136,7 @@ impl PointInTime {
         }
         let mut report = match target {
             Target::Cluster(cluster) => {
-                if self.settings.database.url().is_some() {
+                if self.settings.database.url.is_some() {
                     state.require_database()?;
                 }
                 cluster

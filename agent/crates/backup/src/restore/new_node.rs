@@ -214,7 +214,7 @@ impl Remainder {
 
 /// A replay whose result can become this node's data: beside a server's directory, and otherwise in `scratch`.
 pub(crate) async fn begin_replay(settings: &Settings, scratch: &Path) -> Result<Replay, Failure> {
-    let server = settings.database.server();
+    let server = settings.database.server.as_ref();
     let replay = match server.and_then(|_| primary::settings(settings, "")) {
         Some(server) => Replay::beside(server).await,
         None => Replay::inside(None, scratch).await,

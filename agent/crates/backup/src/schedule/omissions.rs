@@ -21,7 +21,10 @@ impl Backups {
                     .next(next),
             );
         }
-        let dismissed = self.settings.get().map(|it| it.borrow().settings().dismiss);
+        let dismissed = self
+            .settings
+            .get()
+            .map(|it| it.borrow().config.dismiss.clone());
         let lost = lost(newest, &dismissed.unwrap_or_default());
         let entry = &lost.first()?.what;
         let next =

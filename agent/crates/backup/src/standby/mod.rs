@@ -98,7 +98,7 @@ impl StandbySite {
             progress,
             promotions,
         });
-        let settings = loaded.settings();
+        let settings = loaded.config.clone();
         let following = async move {
             let runtime = Handle::current();
             let stop = CancellationToken::new();

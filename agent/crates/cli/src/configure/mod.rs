@@ -119,7 +119,7 @@ impl Configure {
             output.remark("the settings are unchanged");
             return Ok(());
         };
-        let settings = agent.loaded.settings();
+        let settings = &agent.loaded.config;
         if settings.is_public() && !settings.public.is_passthrough() {
             output.remark("note: while a host's ports change hands, requests to that host fail for some seconds");
         }

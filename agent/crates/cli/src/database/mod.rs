@@ -230,7 +230,7 @@ impl Database {
 
     /// The settings in which the server of `--name` is `[database]`.
     fn select(&self, loaded: &Loaded) -> Result<Settings, CliError> {
-        let settings = loaded.settings();
+        let settings = loaded.config.clone();
         let Some(name) = &self.name else {
             return Ok(settings);
         };

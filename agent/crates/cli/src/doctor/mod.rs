@@ -127,7 +127,6 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     let known = secret.ok().flatten();
     let (connector, keys) = trust::examine(&loaded.config, known.as_ref(), id.as_deref());
     checks.extend(keys);
-    let settings = loaded.settings();
     let copy = loaded.clone();
     let configured = blocking(move || paths::examine(&copy));
     checks.extend(limited("paths", configured).await);
@@ -142,6 +141,7 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
         store,
         connector,
     };
+    let settings = &subject.config;
     checks.push(running::examine(
         &subject.at_api,
         &subject.config,
@@ -171,7 +171,7 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
         limited("data directory", data_dir::examine(&subject, &identity)),
         limited("disk", disk::examine(&subject)),
         limited("app", app::examine(&subject)),
-        limited("app's state", state::examine(&subject, &settings)),
+        limited("app's state", state::examine(&subject, settings)),
         limited("database", database::examine(&subject)),
         limited("seeds", seeds::examine(&subject)),
         limited("advertised address", advertised::examine(&subject)),

@@ -58,7 +58,7 @@ pub(super) fn examine(loaded: &Loaded) -> Vec<Check> {
 }
 
 fn configured(loaded: &Loaded) -> Vec<Configured> {
-    let settings = loaded.settings();
+    let settings = &loaded.config;
     let redis = settings.redis.as_ref();
     let mut all = Vec::new();
     let mut add = |paths: Vec<&Path>, intent, needs_parent| {

@@ -1,46 +1,47 @@
 //! Reads the keys of `[app]` that launch and place it, `[services]` and `[jobs]`.
 
+use std::path::PathBuf;
+
 use super::reader::Reader;
-use crate::application::{JobSettings, Wipes};
+use crate::application::{JobSettings, Unit, Wipes};
 use crate::autopilot::LaunchConfig;
 use crate::hook::CommandLine;
 use crate::key::KeyId;
 use crate::origin::Origin;
 use crate::problem::Problem;
+use crate::public::ForwardedPort;
 use crate::schema::process::ProcessKeys;
 use crate::schema::{app, job, service};
 use crate::service::{ProcessOverrides, ServiceLaunch, ServiceSettings};
+use crate::settings::{Config, DirectorySettings, ProcessSettings};
 use crate::value::ValueError;
 
 impl Reader {
-    /// Also fills in `application`.
     pub(super) fn launch(&mut self) -> LaunchConfig {
-        let mut launch = LaunchConfig {
+        LaunchConfig {
             command: self.required(&app::COMMAND),
             environment: self.optional(&app::ENVIRONMENT),
             stop_timeout: self.required(&app::STOP_TIMEOUT),
             restarts_max: self.required(&app::RESTARTS_MAX),
-        };
-        self.application.start_timeout = self.required(&app::START_TIMEOUT);
-        self.application.trial_timeout = self.optional(&app::TRIAL_TIMEOUT);
-        self.application.busy_timeout = self.required(&app::BUSY_TIMEOUT);
-        if let Some(unit) = self.optional(&app::UNIT) {
-            if !launch.command.words().is_empty() {
-                let expected = "possible together with [app] command; remove one of them";
-                self.refuse(app::UNIT.id(), unit.0.clone(), expected);
-            }
-            // Whatever asks whether the agent launches the app looks at the command.
-            launch.command =
-                CommandLine::new(vec!["systemctl".into(), "start".into(), unit.0.clone()]);
-            self.application.unit = Some(unit.0);
         }
-        self.application.working_dir = self.optional(&app::WORKING_DIR);
-        self.application.environment_file = self.optional(&app::ENVIRONMENT_FILE);
+    }
+
+    /// With `[app] unit`, it gives `launch` a command.
+    pub(super) fn app_process(&mut self, launch: &mut LaunchConfig) -> ProcessSettings {
+        let process = ProcessSettings {
+            start_timeout: self.required(&app::START_TIMEOUT),
+            trial_timeout: self.optional(&app::TRIAL_TIMEOUT),
+            busy_timeout: self.required(&app::BUSY_TIMEOUT),
+            unit: self.app_unit(launch),
+            working_dir: self.optional(&app::WORKING_DIR),
+            environment_file: self.optional(&app::ENVIRONMENT_FILE),
+            user: self.optional(&app::USER).map(|user| user.0),
+        };
         // `--detect` copies a command together with its variables, and cannot tell which arguments are secrets.
         if let (Some(_), [program, _, ..], None) = (
-            &self.application.environment_file,
+            &process.environment_file,
             launch.command.words(),
-            &self.application.unit,
+            &process.unit,
         ) {
             let shown = self
                 .effective
@@ -48,41 +49,56 @@ impl Reader {
                 .filter(|it| it.key.id() == app::COMMAND.id());
             shown.for_each(|it| it.value = [program, "***"].into_iter().collect());
         }
-        self.application.user = self.optional(&app::USER).map(|user| user.0);
-        self.application.run_on = self.required(&app::RUN_ON);
-        self.application.directories = self.required(&app::DIRECTORIES).0;
-        self.application.ignore = Vec::from_iter(
-            self.required(&app::IGNORE)
-                .into_iter()
-                .map(|pattern| pattern.0),
-        );
-        self.application.replicates_wipes = self.required(&app::WIPES) == Wipes::Replicate;
-        let dismiss = self.required(&app::DISMISS).into_iter();
-        self.application.dismiss = dismiss
+        process
+    }
+
+    fn app_unit(&mut self, launch: &mut LaunchConfig) -> Option<String> {
+        let Unit(unit) = self.optional(&app::UNIT)?;
+        if !launch.command.words().is_empty() {
+            let expected = "possible together with [app] command; remove one of them";
+            self.refuse(app::UNIT.id(), unit.clone(), expected);
+        }
+        // Whatever asks whether the agent launches the app looks at the command.
+        launch.command = CommandLine::new(vec!["systemctl".into(), "start".into(), unit.clone()]);
+        Some(unit)
+    }
+
+    pub(super) fn directories(&mut self) -> DirectorySettings {
+        let paths = self.required(&app::DIRECTORIES).0;
+        let ignore = self.required(&app::IGNORE).into_iter();
+        DirectorySettings {
+            paths,
+            ignore: ignore.map(|pattern| pattern.0).collect(),
+            replicates_wipes: self.required(&app::WIPES) == Wipes::Replicate,
+        }
+    }
+
+    pub(super) fn dismiss(&mut self) -> Vec<String> {
+        let entries = self.required(&app::DISMISS).into_iter();
+        entries
             .map(|entry| entry.0)
             .filter(|entry| !entry.is_empty())
-            .collect();
-        self.application.mirror = self.required(&app::MIRROR);
-        self.application.mirror_paths = self
-            .required(&app::MIRROR_PATHS)
-            .into_iter()
-            .map(|path| path.0.into())
-            .collect();
-        self.application.ports = self.required(&app::PORTS);
-        let own_port = self.application.ports.first();
-        if let Some(first) =
-            own_port.filter(|_| launch.command.words().is_empty() && !self.has_container())
+            .collect()
+    }
+
+    pub(super) fn mirror_paths(&mut self) -> Vec<PathBuf> {
+        let paths = self.required(&app::MIRROR_PATHS).into_iter();
+        paths.map(|path| path.0.into()).collect()
+    }
+
+    pub(super) fn app_ports(&mut self, launch: &LaunchConfig) -> Vec<ForwardedPort> {
+        let ports = self.required(&app::PORTS);
+        if let Some(first) = ports.first()
+            && launch.command.words().is_empty()
+            && !self.has_container()
         {
             let expected = "possible without [app] unit, command or container, because the agent must know where the app runs";
             self.refuse(app::PORTS.id(), first.port.to_string(), expected);
         }
-        self.application.jobs = self.tables(&job::JOBS, Self::job);
-        self.application.services = self.tables(&service::SERVICES, Self::service);
-        self.refuse_shared_names();
-        launch
+        ports
     }
 
-    pub(super) fn check_mirror(&mut self, settings: &crate::Settings) {
+    pub(super) fn check_mirror(&mut self, settings: &Config) {
         if let Some(path) = settings
             .mirror_paths
             .iter()
@@ -119,7 +135,7 @@ impl Reader {
         given.any(|it| it.key.id() == app::CONTAINER.id())
     }
 
-    fn job(&mut self) -> JobSettings {
+    pub(super) fn job(&mut self) -> JobSettings {
         let job = JobSettings {
             command: self.optional(&job::COMMAND).unwrap_or_default(),
             schedule: self.optional(&job::SCHEDULE),
@@ -135,7 +151,7 @@ impl Reader {
         job
     }
 
-    fn service(&mut self) -> ServiceSettings {
+    pub(super) fn service(&mut self) -> ServiceSettings {
         let unit = self.optional(&service::UNIT);
         let command = self.optional(&service::COMMAND).unwrap_or_default();
         let has_command = !command.words().is_empty();
@@ -192,11 +208,10 @@ impl Reader {
     }
 
     /// Two supervisors of one unit would stop each other's process, and the commands find each by its name.
-    fn refuse_shared_names(&mut self) {
-        let application = &self.application;
-        let mut units = Vec::from_iter(application.unit.as_deref());
-        for (name, settings) in &application.services {
-            let fault = if name == "app" || application.jobs.contains_key(name) {
+    pub(super) fn refuse_shared_names(&mut self, config: &Config) {
+        let mut units = Vec::from_iter(config.process.unit.as_deref());
+        for (name, settings) in &config.services {
+            let fault = if name == "app" || config.jobs.contains_key(name) {
                 ValueError::Malformed {
                     value: name.clone(),
                     expected: "a name that differs from \"app\" and from those of the jobs",

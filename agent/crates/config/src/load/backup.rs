@@ -20,8 +20,8 @@ impl Sources {
     /// A file that cannot be read or is not TOML, and whatever is wrong with `[backup]`.
     pub fn offsite(&self) -> Result<OffsiteConfig, ConfigErrors> {
         let mut reader = Reader::new(self.read());
-        reader.backup();
-        ConfigErrors::of(reader.problems).map_or(Ok(reader.application.offsite), Err)
+        let (_, offsite) = reader.backup();
+        ConfigErrors::of(reader.problems).map_or(Ok(offsite), Err)
     }
 
     /// Reads only `[node] data_dir`.
@@ -36,8 +36,7 @@ impl Sources {
 }
 
 impl Reader {
-    /// Also fills in `application.offsite`.
-    pub(super) fn backup(&mut self) -> BackupConfig {
+    pub(super) fn backup(&mut self) -> (BackupConfig, OffsiteConfig) {
         let config = BackupConfig {
             dir: self.optional(&keys::DIR),
             interval: self.required(&keys::INTERVAL),
@@ -87,8 +86,7 @@ impl Reader {
                 "possible with [backup] dir, whose backups are retained by count; set keep instead";
             self.refuse(keys::RETENTION.id(), retention, expected);
         }
-        self.application.offsite = offsite;
-        config
+        (config, offsite)
     }
 
     /// A continuous backup needs a place, and one writer whose log orders all commits.
@@ -101,7 +99,7 @@ impl Reader {
             return;
         } else if self.is_witness {
             "allowed on a witness, which has neither the database nor the files"
-        } else if database.url().is_some() && !is_primary {
+        } else if database.url.is_some() && !is_primary {
             "possible unless [database] topology is \"primary\": with \"per-node\" no single log holds all commits in order, and a \"shared\" server's log is not the agent's"
         } else if !is_primary && !settings.needs_writer() {
             "possible without a writer; set [database] topology = \"primary\", or without a database [app] run_on = \"writer\""

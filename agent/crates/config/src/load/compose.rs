@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
 
 use super::reader::Reader;
 use crate::compose::{ComposeConfig, ServiceName};
-use crate::config::Config;
 use crate::hook::CommandLine;
 use crate::key::Key;
 use crate::schema::{app, compose as keys, database, deploy, redis};
+use crate::settings::Config;
 
 impl Reader {
     /// Call it after the other tables have been read. It gives the app and the servers their commands.
@@ -17,9 +16,9 @@ impl Reader {
         let directory = self.optional(&keys::DIRECTORY);
         let has_project = directory.is_some();
         let has_command = !config.launch.command.words().is_empty();
-        let server = config.database.primary();
+        let server = config.database.server.as_ref();
         let has_server = server.is_some_and(|it| it.command.words().is_empty());
-        let has_redis = (self.application.redis.iter()).any(|it| it.command.words().is_empty());
+        let has_redis = (config.redis.iter()).any(|it| it.command.words().is_empty());
         let compose = ComposeConfig {
             directory: directory.unwrap_or_default(),
             name: self.optional(&keys::NAME).map(|name| name.0),
@@ -50,7 +49,7 @@ impl Reader {
                 "possible without [compose] directory",
             ),
         };
-        let services = self.application.services.values();
+        let services = config.services.values();
         let mut names = Vec::from_iter(services.filter_map(|it| it.container().map(str::to_owned)));
         if !has_project {
             if !names.is_empty() {
@@ -80,12 +79,12 @@ impl Reader {
         }
         // The override file differs between nodes.
         let own = compose.directory.join(&compose.override_file);
-        let mut directories = self.application.directories.values();
+        let mut directories = config.directories.paths.values();
         if let Some(path) = directories.find(|it| own.starts_with(it)) {
             let expected = "directories for data, and not that of the Compose project";
             self.refuse(app::DIRECTORIES.id(), path.display().to_string(), expected);
         }
-        self.set_commands(config, &compose);
+        set_commands(config, &compose);
         Some(compose)
     }
 
@@ -101,25 +100,24 @@ impl Reader {
         }
         Some(name)
     }
+}
 
-    /// Whatever asks whether the agent launches the app, or which server it runs, looks at a command.
-    fn set_commands(&mut self, config: &mut Config, compose: &ComposeConfig) {
-        let server = |service: &str| server_command(&config.node.data_dir, service);
-        if let Some((service, own)) = compose.redis.as_ref().zip(self.application.redis.as_mut()) {
-            own.command = server(service);
-        }
-        let primary = config
-            .database
-            .url
-            .as_mut()
-            .and_then(|url| url.primary.as_mut());
-        if let Some((service, own)) = compose.database.as_ref().zip(primary) {
-            Arc::make_mut(own).command = server(service);
-        }
-        if let Some(service) = &compose.app {
-            let verb = ["up".to_owned(), service.clone()];
-            config.launch.command = CommandLine::new([&compose.command[..], &verb].concat());
-        }
+/// Whatever asks whether the agent launches the app, or which server it runs, looks at a command.
+fn set_commands(config: &mut Config, compose: &ComposeConfig) {
+    let data_dir = &config.node.data_dir;
+    if let Some((service, own)) = compose.redis.as_ref().zip(config.redis.as_mut()) {
+        own.command = server_command(data_dir, service);
+    }
+    if let Some((service, own)) = compose
+        .database
+        .as_ref()
+        .zip(config.database.server.as_mut())
+    {
+        own.command = server_command(data_dir, service);
+    }
+    if let Some(service) = &compose.app {
+        let verb = ["up".to_owned(), service.clone()];
+        config.launch.command = CommandLine::new([&compose.command[..], &verb].concat());
     }
 }
 

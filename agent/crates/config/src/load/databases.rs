@@ -2,30 +2,29 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
 
 use super::compose::server_command;
 use super::database::is_local_server;
 use super::reader::Reader;
 use crate::compose::ServiceName;
-use crate::config::Config;
-use crate::database::{DatabaseConfig, PrimaryConfig, TopologyName};
+use crate::database::{DatabaseConfig, PrimaryConfig, Topology};
 use crate::origin::Origin;
 use crate::problem::Problem;
 use crate::schema::databases as keys;
+use crate::settings::Config;
 use crate::value::ValueError;
 
 impl Reader {
     /// Call it after `[compose]` has been read, to which it adds the servers' containers.
-    pub(super) fn databases(&mut self, config: &Config) -> BTreeMap<String, DatabaseConfig> {
-        let first = &config.database;
-        let has_image = (self.application.compose.iter()).any(|it| it.database.is_some());
-        let has_first = first.primary().is_some();
+    pub(super) fn databases(&mut self, config: &mut Config) -> BTreeMap<String, DatabaseConfig> {
+        let first = config.database.clone();
+        let has_image = (config.compose.iter()).any(|it| it.database.is_some());
+        let has_first = first.server.is_some();
         let is_first_invalid = self.faulty.iter().any(|key| key.table == "database");
         let read = self.tables(&keys::DATABASES, |table| {
             let container = table.optional(&keys::CONTAINER).map(|ServiceName(it)| it);
             let server =
-                table.further_server(first, container.as_deref(), &config.node.data_dir)?;
+                table.further_server(&first, container.as_deref(), &config.node.data_dir)?;
             if !has_first && !is_first_invalid {
                 let expected = "possible unless [database] has a server with topology \"primary\"";
                 table.refuse_in_table(keys::URL.id(), &url_of(&server), expected);
@@ -43,23 +42,23 @@ impl Reader {
             let Some((server, container)) = server else {
                 continue;
             };
-            if overlaps(first, &server) || servers.values().any(|other| overlaps(other, &server)) {
+            if overlaps(&first, &server) || servers.values().any(|other| overlaps(other, &server)) {
                 let expected = "a server with a port, a data_dir and a socket of its own";
                 self.refuse_server(&name, url_of(&server), expected);
             }
             if let Some(service) = container {
-                self.add_container(&name, service);
+                self.add_container(config, &name, service);
             }
             servers.insert(name, server);
         }
         servers
     }
 
-    fn add_container(&mut self, name: &str, service: String) {
-        let Some(compose) = &mut self.application.compose else {
+    fn add_container(&mut self, config: &mut Config, name: &str, service: String) {
+        let Some(compose) = &mut config.compose else {
             return;
         };
-        let mut services = self.application.services.values();
+        let mut services = config.services.values();
         let is_taken = (compose.database_services())
             .chain(&compose.app)
             .chain(&compose.redis)
@@ -98,7 +97,7 @@ impl Reader {
         let listen = self.required(&keys::LISTEN).0;
         let log_max = self.required(&keys::LOG_MAX).as_u64();
         let (key, value, expected) = match (url, data_dir) {
-            _ if topology != TopologyName::Primary => (
+            _ if topology != Topology::Primary => (
                 keys::TOPOLOGY.id(),
                 String::new(),
                 "\"primary\", the only topology of a further server",
@@ -119,21 +118,23 @@ impl Reader {
                 String::new(),
                 "the server's data directory",
             ),
-            (Some(mut url), Some(data_dir)) => {
-                url.auto_adopt = auto_adopt;
-                url.primary = Some(Arc::new(PrimaryConfig {
+            (Some(url), Some(data_dir)) => {
+                let server = PrimaryConfig {
                     data_dir,
                     command: container.map_or(command, |it| server_command(agent_data_dir, it)),
                     socket,
                     peer_authentication,
                     listen,
                     log_max,
-                }));
+                };
                 return Some(DatabaseConfig {
                     url: Some(url),
                     install_url: None,
                     password_file,
+                    topology,
                     exclude: Vec::new(),
+                    auto_adopt,
+                    server: Some(server),
                     ..first.clone()
                 });
             }
@@ -149,8 +150,8 @@ fn url_of(server: &DatabaseConfig) -> String {
 
 /// Whether two servers would take each other's port, data or socket.
 fn overlaps(one: &DatabaseConfig, other: &DatabaseConfig) -> bool {
-    let port = |server: &DatabaseConfig| Some(server.url.as_ref()?.parsed().endpoint()?.port);
-    let Some((own, theirs)) = one.primary().zip(other.primary()) else {
+    let port = |server: &DatabaseConfig| Some(server.endpoint()?.port);
+    let Some((own, theirs)) = one.server.as_ref().zip(other.server.as_ref()) else {
         return false;
     };
     port(one) == port(other)

@@ -1,11 +1,12 @@
 //! Reads `[deploy]`.
 
 use super::reader::Reader;
+use crate::compose::ComposeConfig;
 use crate::deploy::DeployConfig;
 use crate::schema::deploy as keys;
 
 impl Reader {
-    pub(super) fn deploy(&mut self) -> Option<DeployConfig> {
+    pub(super) fn deploy(&mut self, compose: Option<&ComposeConfig>) -> Option<DeployConfig> {
         let deploy = DeployConfig {
             update: self.required(&keys::UPDATE),
             migrate: self.required(&keys::MIGRATE),
@@ -13,7 +14,7 @@ impl Reader {
             timeout: self.required(&keys::TIMEOUT),
             observe: self.required(&keys::OBSERVE),
         };
-        let has_image = (self.application.compose.iter()).any(|it| it.code_service().is_some());
+        let has_image = compose.is_some_and(|compose| compose.code_service().is_some());
         if !deploy.update.words().is_empty() || has_image {
             return Some(deploy);
         }

@@ -6,19 +6,16 @@ use crate::https::HttpsConfig;
 use crate::schema::proxy as keys;
 
 impl Reader {
-    /// Also reads the next keys, into `application`.
-    pub(super) fn sample_and_https(&mut self) -> f64 {
-        let sample = self.required(&keys::ACCESS_LOG_SAMPLE);
-        self.application.buffers = BufferConfig {
+    pub(super) fn buffers(&mut self) -> BufferConfig {
+        BufferConfig {
             memory_max: self.required(&keys::MEMORY_MAX),
             buffers_request_bodies: self.required(&keys::BUFFER_REQUEST_BODIES),
             disk_max: self.required(&keys::BUFFER_DISK_MAX),
-        };
-        self.application.https = self.https();
-        sample
+        }
     }
 
-    fn https(&mut self) -> HttpsConfig {
+    /// Call it after `[proxy] tls_cert` has been read.
+    pub(super) fn https(&mut self) -> HttpsConfig {
         let has_certificate = (self.effective.iter()).any(|it| it.key.id() == keys::TLS_CERT.id());
         let http_listen = self.optional(&keys::HTTP_LISTEN);
         let https_listen = self.optional(&keys::HTTPS_LISTEN);

@@ -18,7 +18,7 @@ impl Reader {
         let receivers = self
             .tables(&alerts::RECEIVERS, Self::alert_receiver)
             .into_iter();
-        self.application.receivers = receivers
+        let receivers = receivers
             .filter_map(|(name, it)| Some((name, it?)))
             .collect();
         AlertsConfig {
@@ -26,9 +26,7 @@ impl Reader {
             fire_after: self.required(&alerts::FOR),
             resolve_after: self.required(&alerts::RESOLVE_AFTER),
             rules: self.tables(&alerts::RULES, Self::alert_rule),
-            receivers: (self.application.receivers.iter())
-                .filter_map(|(name, it)| Some((name.clone(), it.released()?)))
-                .collect(),
+            receivers,
         }
     }
 

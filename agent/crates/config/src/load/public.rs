@@ -6,10 +6,10 @@ use super::reader::Reader;
 use crate::problem::Fault;
 use crate::public::{PublicConfig, WebServerConfig};
 use crate::schema::{app, public as keys};
+use crate::settings::Config;
 
 impl Reader {
-    /// Call it after the app and the services have been read.
-    pub(super) fn public(&mut self) -> PublicConfig {
+    pub(super) fn public(&mut self, config: &Config) -> PublicConfig {
         let ports = self.required(&keys::PORTS);
         let names = self.required(&keys::NAMES);
         let kind = self.optional(&keys::SERVER);
@@ -28,7 +28,7 @@ impl Reader {
             }
             (None, _) => None,
         };
-        self.refuse_repeated_ports(&ports);
+        self.refuse_repeated_ports(config, &ports);
         let passthrough = self.required(&keys::PASSTHROUGH);
         if let Some(port) = passthrough
             .iter()
@@ -55,10 +55,10 @@ impl Reader {
         }
     }
 
-    fn refuse_repeated_ports(&mut self, of_proxy: &[u16]) {
-        let services = self.application.services.values();
+    fn refuse_repeated_ports(&mut self, config: &Config, of_proxy: &[u16]) {
+        let services = config.services.values();
         let forwarded = services.flat_map(|it| &it.ports);
-        let forwarded = forwarded.chain(&self.application.ports);
+        let forwarded = forwarded.chain(&config.ports);
         let mut all = forwarded.map(|it| it.port).chain(of_proxy.iter().copied());
         let mut seen = BTreeSet::new();
         if let Some(port) = all.find(|it| *it == 0 || !seen.insert(*it)) {

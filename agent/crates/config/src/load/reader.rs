@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::application::ApplicationConfig;
 use crate::family::{Family, Named};
 use crate::key::{Key, KeyId};
 use crate::layer::{Assignment, Layer};
@@ -26,9 +25,6 @@ pub(super) struct Reader {
     /// Keys with a refused value, which are not worth comparing with others.
     pub(super) faulty: Vec<KeyId>,
     pub(super) is_witness: bool,
-    /// SQLite is replicated by pages.
-    pub(super) has_pages: bool,
-    pub(super) application: ApplicationConfig,
 }
 
 impl Reader {

@@ -5,10 +5,11 @@ use std::path::{Path, absolute};
 use super::reader::Reader;
 use crate::redis::RedisConfig;
 use crate::schema::redis as keys;
+use crate::settings::DirectorySettings;
 
 impl Reader {
-    /// Call it after the keys of `[node]` and `[app]` have been read.
-    pub(super) fn redis(&mut self) -> Option<RedisConfig> {
+    /// Call it after the keys of `[node]` have been read.
+    pub(super) fn redis(&mut self, replicated: &DirectorySettings) -> Option<RedisConfig> {
         let url = self.optional(&keys::URL);
         let password_file = self.optional(&keys::PASSWORD_FILE);
         let data_dir = self.optional(&keys::DATA_DIR);
@@ -17,7 +18,7 @@ impl Reader {
         let listen = self.required(&keys::LISTEN).0;
         let is_sentinel = |word: &&String| *word == "--sentinel" || word.ends_with("-sentinel");
         let is_replicated = |path: &Path| {
-            let mut directories = self.application.directories.values();
+            let mut directories = replicated.paths.values();
             directories.any(|it| {
                 absolute(path)
                     .unwrap_or_default()

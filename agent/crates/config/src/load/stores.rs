@@ -23,11 +23,9 @@ impl Reader {
         let mut taken = settings.public_ports();
         taken.extend(settings.forwarded_ports().map(|own| own.port));
         taken.extend(settings.redis.iter().map(|redis| redis.url.port));
-        let further = settings.databases.values().flat_map(|own| &own.url);
-        let urls = further.map(crate::DatabaseUrl::parsed);
-        let first = settings.database.server().and(settings.database.url());
-        let urls = urls.chain(first.cloned());
-        taken.extend(urls.filter_map(|url| Some(url.endpoint()?.port)));
+        let first = Some(&settings.database).filter(|database| database.server.is_some());
+        let servers = settings.databases.values().chain(first);
+        taken.extend(servers.filter_map(|server| Some(server.endpoint()?.port)));
         for (name, store) in &settings.stores {
             let ports = BTreeSet::from_iter(store.addresses.iter().map(SocketAddr::port));
             for port in ports.into_iter().filter(|port| !taken.insert(*port)) {

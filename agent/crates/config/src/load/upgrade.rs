@@ -17,9 +17,9 @@ use toml_edit::{DocumentMut, Item, Value};
 
 use super::Loaded;
 use super::reader::Reader;
-use crate::access::{Auth, AuthMode};
+use crate::access::Auth;
 use crate::application::Wipes;
-use crate::database::{TopologyName, Writes};
+use crate::database::{Topology, Writes};
 use crate::file;
 use crate::key::KeyId;
 use crate::layer::Layer;
@@ -76,7 +76,7 @@ impl Loaded {
     pub fn mark_upgraded(&self) -> io::Result<()> {
         let data_dir = &self.config.node.data_dir;
         let path = data_dir.join(MARK_FILE_NAME);
-        let is_per_node = self.settings().database.is_per_node();
+        let is_per_node = self.config.database.is_per_node();
         let mark = if is_per_node { PER_NODE } else { "" };
         // An agent must be able to start again on a full disk.
         if paths::if_present(fs::read_to_string(&path))?.as_deref() == Some(mark) {
@@ -147,7 +147,7 @@ fn changes(given: &Layer) -> Vec<Change> {
     let mut change = |key, value: Value| changes.push(Change { key, value });
     let topology = reader.peek(&database::TOPOLOGY);
     let is_per_node = reader.is_given(database::URL.id())
-        && topology.is_none_or(|name| name == TopologyName::PerNode);
+        && topology.is_none_or(|name| name == Topology::PerNode);
     if is_per_node {
         if topology.is_none() {
             change(database::TOPOLOGY.id(), PER_NODE.into());
@@ -163,7 +163,7 @@ fn changes(given: &Layer) -> Vec<Change> {
     if reader.peek(&app::WIPES) == Some(Wipes::Refill) {
         change(app::WIPES.id(), "replicate".into());
     }
-    let is_open = reader.peek(&api::AUTH) == Some(AuthMode::Tokens(Auth::Auto));
+    let is_open = reader.peek(&api::AUTH) == Some(Auth::Auto);
     if is_open && !reader.is_api_insecure() {
         change(api::AUTH.id(), "accounts".into());
     }

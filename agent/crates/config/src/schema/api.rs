@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use crate::access::{AuthMode, HostName};
+use crate::access::{Auth, HostName};
 use crate::key::{AnyKey, Initial, Key, KeyId};
 use crate::sink::Text;
 
@@ -36,7 +36,7 @@ pub(crate) static WATCHES_MAX: Key<u16> = Key::new(
 )
 .within(1, u16::MAX);
 
-pub(crate) static AUTH: Key<AuthMode> = Key::new(
+pub(crate) static AUTH: Key<Auth> = Key::new(
     id("auth"),
     Initial::Default("accounts"),
     "Which clients need an access token: accounts (all but the accounts of this host that may make the request), always (all), remote (those on other hosts) or auto (those on other hosts, unless --insecure). With remote and auto, every account of this host has full access. With --insecure and a listen address beyond loopback, the default is auto.",

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 
 use crate::compose::ServiceName;
-use crate::database::{DatabaseUrl, Migrations, TablePatterns, TopologyName, Writes};
+use crate::database::{DatabaseUrl, Migrations, TablePatterns, Topology, Writes};
 use crate::hook::CommandLine;
 use crate::key::{AnyKey, Initial, Key, KeyId};
 use crate::listen::ListenAddresses;
@@ -64,7 +64,7 @@ pub(crate) static PASSWORD_FILE: Key<PathBuf> = Key::new(
     "File that contains the password for url.",
 );
 
-pub(crate) static TOPOLOGY: Key<TopologyName> = Key::new(
+pub(crate) static TOPOLOGY: Key<Topology> = Key::new(
     id("topology"),
     Initial::Default("primary"),
     "primary: all nodes use the writer's database, and the agents run the servers, or with SQLite the app; per-node: each node has its own database, and the agents replicate its rows; shared: all nodes use one database that is not replicated by the agents.",

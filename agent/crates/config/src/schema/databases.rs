@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use bytesize::ByteSize;
 
 use crate::compose::ServiceName;
-use crate::database::{DatabaseUrl, TopologyName};
+use crate::database::{DatabaseUrl, Topology};
 use crate::family::Family;
 use crate::hook::CommandLine;
 use crate::key::{Initial, Key, KeyId};
@@ -54,7 +54,7 @@ pub(crate) static PASSWORD_FILE: Key<PathBuf> = Key::new(
     "File that contains the password for url.",
 );
 
-pub(crate) static TOPOLOGY: Key<TopologyName> = Key::new(
+pub(crate) static TOPOLOGY: Key<Topology> = Key::new(
     id("topology"),
     Initial::Default("primary"),
     "Only primary is possible.",

@@ -31,6 +31,8 @@ pub struct FileSettings {
     pub observe: Duration,
     /// Whether the first node to apply a version is drained meanwhile.
     pub drain: bool,
+    /// Whether a delivery restarts the app.
+    pub restart: bool,
 }
 
 /// A signal that makes an app reload.

@@ -8,7 +8,7 @@ fn a_schedule_follows_its_time_zone_and_is_due_once_when_the_clocks_go_back() {
     let file =
         "[jobs.a]\ncommand = [\"a\"]\nschedule = \"30 2 * * *\"\ntime_zone = \"Europe/Berlin\"";
     let loaded = Given::nothing().file(file).load().unwrap();
-    let job = &loaded.application().jobs["a"];
+    let job = &loaded.config.jobs["a"];
     let first = job
         .due_after("2026-10-24T12:00:00Z".parse().unwrap())
         .unwrap();
@@ -28,18 +28,18 @@ fn only_a_service_on_the_writer_needs_one() {
             .file(file)
             .load()
             .unwrap()
-            .settings()
+            .config
             .needs_writer()
     );
     let file = format!("{file}[services.mail]\nunit = \"mail.timer\"");
     let loaded = Given::nothing().file(file).load().unwrap();
-    assert!(loaded.settings().needs_writer() && loaded.config.database.require_majority);
+    assert!(loaded.config.needs_writer() && loaded.config.database.require_majority);
     assert_eq!(
-        loaded.settings().units(),
+        loaded.config.units(),
         ["shop.service", "auth.service", "mail.timer"]
     );
     let written = Given::nothing().file(loaded.to_file()).load().unwrap();
-    assert_eq!(written.application(), loaded.application());
+    assert_eq!(written.config, loaded.config);
 }
 
 #[test]
@@ -47,9 +47,9 @@ fn sqlite_with_topology_primary_runs_on_the_writer_without_a_stride() {
     let file = "[database]\ntopology = \"primary\"\nurl = \"sqlite:app.db\"";
     let loaded = Given::nothing().file(file).load().unwrap();
     let database = &loaded.config.database;
-    assert_eq!(loaded.application().run_on, RunOn::Writer);
-    assert!(database.replicates_pages() && database.primary().is_none() && !database.id_stride);
-    assert_eq!(database.topology, Topology::Shared);
+    assert_eq!(loaded.config.run_on, RunOn::Writer);
+    assert!(database.replicates_pages() && database.server.is_none() && !database.id_stride);
+    assert_eq!(database.topology, Topology::Primary);
 }
 
 #[test]
@@ -59,9 +59,9 @@ fn directories_keep_their_names_in_a_written_file() {
             .file(format!("[app]\ndirectories = {directories}"))
             .load()
             .unwrap();
-        assert!(loaded.application().directories.contains_key("uploads"));
+        assert!(loaded.config.directories.paths.contains_key("uploads"));
         let written = Given::nothing().file(loaded.to_file()).load().unwrap();
-        assert_eq!(written.application(), loaded.application());
+        assert_eq!(written.config, loaded.config);
     }
 }
 
@@ -143,7 +143,7 @@ fn a_schedule_with_two_hours_is_neither_repeated_nor_skipped_when_the_clocks_cha
     let file =
         "[jobs.a]\ncommand = [\"a\"]\nschedule = \"30 2,14 * * *\"\ntime_zone = \"Europe/Berlin\"";
     let loaded = Given::nothing().file(file).load().unwrap();
-    let after = |time: &str| loaded.application().jobs["a"].due_after(time.parse().unwrap());
+    let after = |time: &str| loaded.config.jobs["a"].due_after(time.parse().unwrap());
     let due = ["2026-10-25T00:30:00Z", "2026-03-28T13:30:00Z"].map(after);
     assert_eq!(
         due.map(|due| due.unwrap().to_string()),

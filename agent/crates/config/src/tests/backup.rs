@@ -10,7 +10,7 @@ fn only_new_kinds_of_backup_have_drills_by_default() {
         let loaded = Given::nothing()
             .file(format!("[backup]\n{settings}"))
             .load();
-        let interval = loaded.unwrap().application().offsite.drill_interval;
+        let interval = loaded.unwrap().config.offsite.drill_interval;
         interval.map(|it| it.as_secs() / 86_400)
     };
     let offsite = &format!("url = 's3://b/p'\n{FILES}");
@@ -87,11 +87,11 @@ fn the_settings_of_backup_setup_apply_until_the_files_own_place_changes() {
     let text = loaded.backup_setup_header() + &settings;
     std::fs::write(loaded.backup_setup_file(), text).unwrap();
 
-    let settings = before.load().unwrap().settings();
+    let settings = before.load().unwrap().config;
     assert!(settings.offsite.url.is_some() && settings.backup.dir.is_none());
     assert_eq!(settings.backup.keep, 3);
     assert!(settings.events.command.words().is_empty());
-    let changed = given("dir = 'other'").load().unwrap().settings();
+    let changed = given("dir = 'other'").load().unwrap().config;
     assert!(changed.offsite.url.is_none() && changed.backup.dir.is_some());
 }
 
@@ -106,5 +106,5 @@ fn flags_alone_are_parsed_without_the_settings_of_backup_setup() {
     let text = loaded.backup_setup_header() + "[backup]\ndir = 'd'\ncontinuous = true";
     std::fs::write(loaded.backup_setup_file(), text).unwrap();
     let again = crate::Config::of_flags(flags).unwrap();
-    assert!(again.settings().backup.dir.is_none());
+    assert!(again.config.backup.dir.is_none());
 }

@@ -80,7 +80,7 @@ fn only_a_relay_has_further_addresses() {
     };
     let primary = "topology = 'primary'\ndata_dir = '/d'";
     let config = given(&format!("{primary}\nlisten = ['*:3306']")).config();
-    let listen = &config.database.primary().unwrap().listen;
+    let listen = &config.database.server.unwrap().listen;
     assert_eq!(listen, &[std::net::SocketAddr::from(([0; 4], 3306))]);
     for rest in [
         "topology = 'shared'\nlisten = ['10.0.0.1:3306']",
@@ -142,7 +142,7 @@ fn a_further_server_runs_from_the_image_of_a_service_of_its_own() {
     );
     let loaded = Given::nothing().file(project.clone()).load().unwrap();
     let written = Given::nothing().file(loaded.to_file()).load().unwrap();
-    for settings in [loaded.settings(), written.settings()] {
+    for settings in [loaded.config, written.config] {
         let compose = settings.compose.as_ref().unwrap();
         assert_eq!(Vec::from_iter(compose.database_services()), ["db", "pg"]);
         assert_eq!(compose.further_database_of("pg"), Some("scores"));
@@ -150,7 +150,7 @@ fn a_further_server_runs_from_the_image_of_a_service_of_its_own() {
         let own = settings.further_database("scores").unwrap();
         let image = crate::ComposeConfig::image_directory(&settings.node.data_dir, "pg");
         let program = image.join("server").display().to_string();
-        assert_eq!(own.database.server().unwrap().command.words(), [program]);
+        assert_eq!(own.database.server.unwrap().command.words(), [program]);
     }
     for (old, new, expected) in [
         ("'pg'", "'db'", "only one container key"),

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
 use super::Given;
-use crate::{Auth, DatabaseSettings, KEYS_FILE_NAME, LiveConfig, Loaded, upgrade};
+use crate::{Auth, KEYS_FILE_NAME, LiveConfig, Loaded, upgrade};
 
 const SQLITE: &str = "[database]\nurl = 'sqlite:app.db'\n";
 const LAUNCHED: &str = "[app]\ncommand = ['shop']\n";
@@ -29,19 +29,18 @@ fn text(given: &Given) -> String {
 }
 
 fn is_per_node(given: &Given) -> bool {
-    given.load().unwrap().settings().database.is_per_node()
+    given.load().unwrap().config.database.is_per_node()
 }
 
 fn is_closed(loaded: &Loaded) -> bool {
-    loaded.application().accounts.is_closed
+    loaded.config.access.auth == Auth::Accounts
 }
 
 #[test]
 fn the_api_is_closed_and_the_topology_is_primary() {
     let loaded = node(&format!("{LAUNCHED}{SQLITE}")).load().unwrap();
     assert!(is_closed(&loaded) && loaded.config.database.require_majority);
-    let database = loaded.settings().database;
-    assert!(matches!(database, DatabaseSettings::Pages { .. }));
+    assert!(loaded.config.database.replicates_pages());
 }
 
 #[test]

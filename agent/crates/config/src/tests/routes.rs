@@ -28,6 +28,7 @@ fn a_route_is_read_and_shown_by_its_path() {
         repeat: Repeat::Always,
         access: Some(Access::Read),
         retry_stalled: true,
+        respond: None,
     };
     assert_eq!(loaded.config.routes["/search"], rule);
     assert_eq!(loaded.config.routes["/"].repeat, Repeat::Idempotent);
@@ -80,10 +81,9 @@ fn an_invalid_route_path_or_rule_is_refused() {
 fn the_proxy_responds_itself_only_where_a_route_says_so() {
     let file = format!("{ROUTES}[routes.\"/nodes\"]\nrespond = \"cluster-nodes\"\n");
     let loaded = Given::nothing().file(&file).load().unwrap();
-    let responses = Vec::from_iter(loaded.application().responses.clone());
-    assert_eq!(
-        responses,
-        [("/nodes".to_owned(), RouteResponse::ClusterNodes)]
-    );
+    for (path, route) in &loaded.config.routes {
+        let expected = (path == "/nodes").then_some(RouteResponse::ClusterNodes);
+        assert_eq!(route.respond, expected, "{path}");
+    }
     assert!(loaded.config.routes.contains_key("/nodes"));
 }

@@ -1,73 +1,65 @@
-//! The conversion of the released types to `Settings`.
+//! What follows from `[database] topology`.
 
-use super::super::{DatabaseSettings, Loaded, Topology};
+use super::super::{DatabaseConfig, Topology};
 use super::Given;
 
 const SQLITE: &str = "url = 'sqlite:app.db'";
 const POSTGRES: &str = "url = 'postgres://agent@127.0.0.1:5432/app'";
 
-fn load(database: &str) -> Loaded {
+fn load(database: &str) -> DatabaseConfig {
     let given = Given::nothing().file(format!("[database]\n{database}"));
-    given.load().unwrap()
+    given.config().database
 }
 
-fn kind(loaded: &Loaded) -> &'static str {
-    match loaded.settings().database {
-        DatabaseSettings::None => "none",
-        DatabaseSettings::PerNode { .. } => "per-node",
-        DatabaseSettings::Shared { .. } => "shared",
-        DatabaseSettings::Server { .. } => "server",
-        DatabaseSettings::Pages { .. } => "pages",
-    }
+fn kinds(database: &DatabaseConfig) -> Vec<&'static str> {
+    let all = [
+        ("per-node", database.is_per_node()),
+        ("shared", database.is_shared()),
+        ("primary", database.is_primary()),
+        ("server", database.server.is_some()),
+        ("pages", database.replicates_pages()),
+    ];
+    let holding = all.into_iter().filter(|(_, holds)| *holds);
+    holding.map(|(kind, _)| kind).collect()
 }
 
 #[test]
-fn each_topology_has_its_own_variant_and_keeps_its_released_value() {
+fn a_topology_applies_only_with_a_url() {
     let server = "'primary'\ndata_dir = '/srv/db'";
-    for (url, topology, expected, released) in [
-        ("", "'per-node'", "none", Topology::PerNode),
-        ("", "'shared'", "none", Topology::Shared),
-        (SQLITE, "'per-node'", "per-node", Topology::PerNode),
-        (POSTGRES, "'per-node'", "per-node", Topology::PerNode),
-        (POSTGRES, "'shared'", "shared", Topology::Shared),
-        (POSTGRES, server, "server", Topology::Shared),
-        (SQLITE, "'primary'", "pages", Topology::Shared),
+    for (url, given, topology, expected) in [
+        ("", "'per-node'", Topology::PerNode, ""),
+        ("", "'shared'", Topology::Shared, ""),
+        ("", "'primary'", Topology::Primary, ""),
+        (SQLITE, "'per-node'", Topology::PerNode, "per-node"),
+        (POSTGRES, "'per-node'", Topology::PerNode, "per-node"),
+        (POSTGRES, "'shared'", Topology::Shared, "shared"),
+        (POSTGRES, server, Topology::Primary, "primary server"),
+        (SQLITE, "'primary'", Topology::Primary, "primary pages"),
     ] {
-        let loaded = load(&format!("{url}\ntopology = {topology}"));
-        assert_eq!(kind(&loaded), expected, "{url}, {topology}");
-        assert_eq!(loaded.config.database.topology, released);
+        let database = load(&format!("{url}\ntopology = {given}"));
+        assert_eq!(database.topology, topology);
+        assert_eq!(kinds(&database).join(" "), expected, "{url}, {given}");
     }
-}
-
-#[test]
-fn settings_follow_a_changed_config() {
-    let mut loaded = load(&format!("{POSTGRES}\ntopology = 'per-node'"));
-    loaded.config.database.topology = Topology::Shared;
-    assert_eq!(kind(&loaded), "shared");
-    loaded.config.database.url = None;
-    assert_eq!(kind(&loaded), "none");
-    loaded.config.app.weight = 7;
-    assert_eq!(loaded.settings().app.weight, 7);
 }
 
 #[test]
 fn a_shared_database_is_never_adopted() {
     for (topology, expected) in [("per-node", true), ("shared", false)] {
-        let loaded = load(&format!(
+        let database = load(&format!(
             "{POSTGRES}\nauto_adopt = true\ntopology = '{topology}'"
         ));
-        assert_eq!(loaded.settings().database.auto_adopt(), expected);
+        assert_eq!(database.auto_adopt, expected);
     }
 }
 
 #[test]
-fn the_url_includes_the_password_file() {
+fn the_connection_url_includes_the_password_file() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "secret").unwrap();
-    let loaded = load(&format!(
+    let database = load(&format!(
         "{POSTGRES}\ntopology = 'shared'\npassword_file = {:?}",
         file.path()
     ));
-    let password = loaded.settings().database.url().unwrap().password();
+    let password = database.connection_url().unwrap().password();
     assert_eq!(password.unwrap().as_deref(), Some("secret"));
 }

@@ -9,8 +9,8 @@ const STORE: &str = "[stores.graph]\nnode = \"n1\"\naddresses = [\"127.0.0.1:768
 fn a_store_survives_a_written_file() {
     let loaded = Given::nothing().file(STORE).load().unwrap();
     let written = Given::nothing().file(loaded.to_file()).load().unwrap();
-    let stores = written.settings().stores;
-    assert_eq!(stores, loaded.settings().stores);
+    let stores = written.config.stores;
+    assert_eq!(stores, loaded.config.stores);
     assert_eq!(stores["graph"].node, "n1");
     assert_eq!(
         stores["graph"].address_with(7687),

@@ -32,9 +32,10 @@ impl Covered {
                 .sqlite_file()
                 .map(|it| (it, "[database] url")),
         );
-        stores
-            .extend((settings.database.server()).map(|it| (&*it.data_dir, "[database] data_dir")));
-        let further = settings.databases.values().filter_map(|own| own.primary());
+        stores.extend(
+            (settings.database.server.as_ref()).map(|it| (&*it.data_dir, "[database] data_dir")),
+        );
+        let further = settings.databases.values().flat_map(|own| &own.server);
         stores.extend(further.map(|it| (&*it.data_dir, "[databases] data_dir")));
         stores.extend((settings.redis.iter()).map(|it| (&*it.data_dir, "[redis] data_dir")));
         stores.extend(settings.files.values().map(|it| (&*it.path, "[files]")));

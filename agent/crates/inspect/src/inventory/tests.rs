@@ -47,7 +47,7 @@ impl Disk {
             file: Some(file),
             ..Sources::default()
         };
-        let settings = Config::load(&sources).unwrap().settings();
+        let settings = Config::load(&sources).unwrap().config;
         let mut inventory = Inventory::open(&settings, &Installation::default());
         inventory.add_roots([&*self.top].into_iter());
         inventory

@@ -158,7 +158,7 @@ mod tests {
             environment: Environment::default(),
             flags: Vec::new(),
         };
-        let settings = Config::load(&sources).unwrap().settings();
+        let settings = Config::load(&sources).unwrap().config;
         let firewall = Firewall::with("ACCEPT", rules);
         let mut found = of_ports(&settings, &firewall, &[], &BTreeSet::new(), true);
         found.extend(of_proxy(&settings, None, &firewall));

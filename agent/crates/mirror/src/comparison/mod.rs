@@ -67,7 +67,7 @@ impl Comparison {
     pub fn new(parts: Parts) -> Arc<Self> {
         let loaded = parts.settings.clone();
         parts.rpc.handle(DESCRIBE, move |()| {
-            let settings = loaded.borrow().settings();
+            let settings = loaded.borrow().config.clone();
             async {
                 blocking(move || Description::of(&settings))
                     .await
@@ -217,7 +217,7 @@ impl Comparison {
     }
 
     fn judge(&self, hosts: BTreeMap<String, Arc<Description>>) -> Verdict {
-        let mut dismissed = self.parts.settings.borrow().application().dismiss.clone();
+        let mut dismissed = self.parts.settings.borrow().config.dismiss.clone();
         // A gray release makes a shared file differ on purpose.
         dismissed.extend(
             self.parts

@@ -95,7 +95,7 @@ impl Mirror {
             .parts
             .settings
             .clone()
-            .wait_for(|loaded| loaded.application().mirror)
+            .wait_for(|loaded| loaded.config.mirror)
             .await;
         let serving = transfer::serve(self.store.clone(), self.parts.rpc.accept(transfer::METHOD));
         tokio::join!(
@@ -117,9 +117,7 @@ impl Mirror {
         let mut changes = self.changes.subscribe();
         let mut collected = Instant::now();
         loop {
-            let _ = settings
-                .wait_for(|loaded| loaded.application().mirror)
-                .await;
+            let _ = settings.wait_for(|loaded| loaded.config.mirror).await;
             changes.mark_unchanged();
             let situation = self.situation();
             let outcome = match &situation {
@@ -241,7 +239,7 @@ impl Mirror {
     }
 
     fn runs_on_all(&self) -> bool {
-        self.parts.settings.borrow().application().run_on == basic_agent_config::RunOn::All
+        self.parts.settings.borrow().config.run_on == basic_agent_config::RunOn::All
     }
 
     async fn keep_reporting(&self) {
@@ -399,7 +397,7 @@ impl Mirror {
     }
 
     fn is_on(&self) -> bool {
-        self.parts.settings.borrow().application().mirror
+        self.parts.settings.borrow().config.mirror
     }
 
     fn settings(&self) -> Settings {

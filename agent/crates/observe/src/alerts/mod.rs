@@ -17,7 +17,6 @@ mod thresholds;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::future::ready;
 use std::sync::Arc;
@@ -25,7 +24,7 @@ use std::time::Instant;
 
 use basic_agent_api_types::alerts::{self, AlertReceiverStatus, AlertRules, AlertState};
 use basic_agent_api_types::exact::{Alert, AlertList, ClusterFindings, Finding, Kind, WithKind};
-use basic_agent_config::{AlertsConfig, Config, Loaded, Receiver};
+use basic_agent_config::{AlertsConfig, Config};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::operations::AuditLog;
 use basic_agent_control::records::Records;
@@ -49,32 +48,11 @@ const ALERTS_MAX: usize = 1000;
 #[derive(Clone, Debug)]
 pub struct Alerts {
     settings: watch::Receiver<Arc<Config>>,
-    receivers: Receivers,
     monitor: Monitor,
     rpc: Rpc,
     records: Records,
     silences: Silences,
     local: Arc<Mutex<Report>>,
-}
-
-/// Where the current receivers are.
-#[derive(Clone, Debug)]
-enum Receivers {
-    All(watch::Receiver<Loaded>),
-    /// The released constructor gets only the formats of the released settings.
-    Released(watch::Receiver<Arc<Config>>),
-}
-
-impl Receivers {
-    fn all(&self) -> BTreeMap<String, Receiver> {
-        match self {
-            Self::All(loaded) => loaded.borrow().application().receivers.clone(),
-            Self::Released(config) => {
-                let receivers = config.borrow().alerts.receivers.clone().into_iter();
-                receivers.map(|(name, it)| (name, it.into())).collect()
-            }
-        }
-    }
 }
 
 /// One node's alerts and receiver statuses.
@@ -97,25 +75,12 @@ impl Alerts {
         records: Records,
         audit: AuditLog,
     ) -> Self {
-        Self::with_receivers(settings, None, monitor, rpc, records, audit)
-    }
-
-    /// Like [`Alerts::new`]. With `loaded`, it notifies the receivers of all formats.
-    pub fn with_receivers(
-        settings: watch::Receiver<Arc<Config>>,
-        loaded: Option<watch::Receiver<Loaded>>,
-        monitor: Monitor,
-        rpc: Rpc,
-        records: Records,
-        audit: AuditLog,
-    ) -> Self {
-        let receivers =
-            loaded.map_or_else(|| Receivers::Released(settings.clone()), Receivers::All);
         let local = Arc::<Mutex<Report>>::default();
-        let (report, own, source) = (Arc::clone(&local), receivers.clone(), monitor.clone());
+        let (report, own, source) = (Arc::clone(&local), settings.clone(), monitor.clone());
         rpc.handle(REPORT, move |()| ready(Ok(report.lock().clone())));
         rpc.handle(RECEIVERS, move |()| {
-            ready(Ok(Vec::from_iter(own.all().into_keys())))
+            let names = Vec::from_iter(own.borrow().alerts.receivers.keys().cloned());
+            ready(Ok(names))
         });
         rpc.handle(FINDINGS, move |()| ready(Ok(source.exact_findings())));
         Self {
@@ -124,7 +89,6 @@ impl Alerts {
                 audit,
             },
             settings,
-            receivers,
             monitor,
             rpc,
             records,
@@ -221,7 +185,7 @@ impl Alerts {
 
     /// Sends a test alert from this node. `None` if it has no such receiver.
     pub async fn test(&self, name: &str) -> Option<AlertReceiverStatus> {
-        let receiver = self.receivers.all().remove(name)?;
+        let receiver = self.config().receivers.remove(name)?;
         let finding = rules::custom("test", "this is a test notification")
             .cause("basic-agent alerts test")
             .next("nothing");

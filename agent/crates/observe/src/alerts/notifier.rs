@@ -65,7 +65,7 @@ pub(super) async fn run(alerts: &Alerts) {
 /// versions may differ.
 async fn owned(alerts: &Alerts) -> BTreeMap<String, Receiver> {
     let (mut receivers, members) = (
-        alerts.receivers.all(),
+        alerts.config().receivers,
         alerts.monitor.sources().cluster.members(),
     );
     let mut candidates: Vec<_> = members.iter().collect();

@@ -67,7 +67,7 @@ pub(super) fn cluster(
     super::servers::check(settings, &survey.servers, obstacles, output);
     let lacks_sizes = survey.further_bytes.len() < settings.databases.len()
         || survey.directory_bytes.len() < settings.directories.paths.len()
-        || settings.database.server().is_some() && survey.database_bytes.is_none();
+        || settings.database.server.is_some() && survey.database_bytes.is_none();
     if lacks_sizes {
         output.remark("warning: the cluster could not measure all of its data in time, so check the free space yourself");
     }
@@ -91,7 +91,7 @@ pub(crate) fn version(settings: &Settings, clusters: Option<&str>) -> Result<()>
 pub(crate) fn space(settings: &Settings, survey: &Survey, has_trial: bool) -> Result<()> {
     let mut needs = Vec::new();
     let database_bytes = survey.database_bytes.unwrap_or(0);
-    if let Some(server) = settings.database.server() {
+    if let Some(server) = &settings.database.server {
         let reserve = if has_trial { SERVER_RESERVE } else { 0 };
         needs.push(Need::of(
             directory_of(&server.data_dir),
@@ -101,7 +101,7 @@ pub(crate) fn space(settings: &Settings, survey: &Survey, has_trial: bool) -> Re
         needs.push(Need::of(file, database_bytes)?);
     }
     for (name, further) in &settings.databases {
-        if let Some(server) = further.primary() {
+        if let Some(server) = &further.server {
             let bytes = survey.further_bytes.get(name).copied().unwrap_or(0);
             needs.push(Need::of(directory_of(&server.data_dir), bytes)?);
         }

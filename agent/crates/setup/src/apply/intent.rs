@@ -163,7 +163,7 @@ impl Intent {
                 files: it.files.clone(),
                 data: ManagedData::of(node),
                 tries_server: request.checks
-                    && settings.database.server().is_some()
+                    && settings.database.server.is_some()
                     && settings
                         .compose
                         .as_ref()
@@ -290,7 +290,7 @@ fn first_start_lines(request: &Request, node: &NewNode, later: &Takeover) -> Vec
         ));
     }
     let database = &node.settings.database;
-    if database.auto_adopt() && database.sqlite_file().is_none() {
+    if database.auto_adopt && database.sqlite_file().is_none() {
         lines.push(format!(
             "save this host's own database{when}, and copy the cluster's"
         ));

@@ -28,7 +28,7 @@ pub(super) fn steps(
     };
     let update = Vec::from_iter(
         loaded
-            .application()
+            .config
             .deploy
             .iter()
             .flat_map(|deploy| deploy.update.words()),

@@ -24,7 +24,7 @@ pub(crate) struct Requirements {
 /// The servers that are installed on the host, by their tables in the settings.
 fn installed(settings: &Settings) -> BTreeMap<String, basic_primary::Config> {
     let is_in_image = (settings.compose.as_ref()).is_some_and(|compose| compose.database.is_some());
-    let has_first = settings.database.server().is_some() && !is_in_image;
+    let has_first = settings.database.server.is_some() && !is_in_image;
     let first = has_first.then(|| ("database".to_owned(), settings.clone()));
     let further = settings
         .further_databases()

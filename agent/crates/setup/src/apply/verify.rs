@@ -40,7 +40,7 @@ pub(crate) fn database(
             ))
         })?;
     }
-    let is_server = settings.database.server().is_some();
+    let is_server = settings.database.server.is_some();
     let Some(server) = primary::settings(settings, "").filter(|_| is_server) else {
         return preflight::check_config(settings, true, output);
     };

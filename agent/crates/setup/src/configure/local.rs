@@ -467,7 +467,7 @@ pub(super) fn load(old: &str, new: &DocumentMut, change: &Change) -> Result<(Loa
             "correct the change; keys that need each other go in one command",
         )
     })?;
-    let settings = loaded.settings();
+    let settings = &loaded.config;
     for port in [settings.api.listen.port(), settings.peer.listen.port()] {
         if let Some((name, _)) = settings.store_at(port) {
             return Err(refuse(

@@ -34,7 +34,7 @@ pub(super) fn needs_new_sandbox(installed: &str, wanted: &str, has_jobs: bool) -
 /// The plan's line for a change that restarts the agent.
 pub(super) fn with_agent(settings: &Settings) -> String {
     let parts = [
-        (settings.database.server().is_some(), "the database server"),
+        (settings.database.server.is_some(), "the database server"),
         (settings.redis.is_some(), "Redis"),
         (
             settings.launches_processes(),

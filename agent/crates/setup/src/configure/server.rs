@@ -82,8 +82,8 @@ struct Parts {
 /// Inspects the `given` server of this host, whose node is `own_id`. It only reads.
 pub fn change(given: &str, own_id: &str) -> Result<Addition> {
     let text = local::read()?;
-    let settings = node::existing(CONFIG.as_ref())?.settings();
-    if settings.database.server().is_none() || settings.compose.is_some() {
+    let settings = node::existing(CONFIG.as_ref())?.config;
+    if settings.database.server.is_none() || settings.compose.is_some() {
         return Err(refuse(
             "a server can be added only beside one that is installed on the host, and has the topology primary",
             "run `basic-agent uninstall` on the writer, and then `basic-agent setup`. Or point the app on all hosts to one server elsewhere",
@@ -138,7 +138,7 @@ pub fn change(given: &str, own_id: &str) -> Result<Addition> {
 pub(super) fn plan(change: &Change, server: &NewServer, before: &Saved) -> Result<Planned> {
     let NewServer { name, source, .. } = server;
     let mut host = RealHost::default();
-    let present = node::existing(CONFIG.as_ref())?.settings();
+    let present = node::existing(CONFIG.as_ref())?.config;
     let is_source = server.own.is_some();
     let own = match &server.own {
         Some(own) => own.clone(),
@@ -345,12 +345,11 @@ fn settings_files(command: &[String]) -> impl Iterator<Item = &Path> {
 fn has_relay_at(own: &Settings, address: &Address) -> bool {
     match address {
         Address::Ip(address) => {
-            let endpoint = own.database.url().and_then(|url| url.endpoint());
+            let endpoint = own.database.endpoint();
             endpoint.is_some_and(|endpoint| endpoint.port == address.port())
         }
-        Address::Unix(path) => {
-            (own.database.server()).is_some_and(|server| server.socket.as_ref() == Some(path))
-        }
+        Address::Unix(path) => (own.database.server.as_ref())
+            .is_some_and(|server| server.socket.as_ref() == Some(path)),
     }
 }
 

@@ -340,7 +340,7 @@ pub(super) fn address_in(url: &str) -> Option<Address> {
 fn parse(url: &str) -> Option<RedisConfig> {
     let flags = [format!("redis.url={url}"), "redis.data_dir=/".to_owned()];
     let flags = flags.map(|it| flag(SET, it));
-    Config::of_flags(flags.into()).ok()?.settings().redis
+    Config::of_flags(flags.into()).ok()?.config.redis
 }
 
 fn address(redis: &RedisConfig) -> Address {

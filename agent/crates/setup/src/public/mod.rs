@@ -48,12 +48,12 @@ pub struct Changes {
 
 /// `configure --public`: examines this host, and shows what it has found. `None` if there is nothing to do.
 pub fn changes(loaded: &Loaded, output: &mut dyn Operator) -> Result<Option<Changes>> {
-    let settings = loaded.settings();
+    let settings = &loaded.config;
     let data_dir = &settings.node.data_dir;
     let installation = Installation::read(data_dir).map_err(about(data_dir))?;
     let before = edits::parse(&loaded.to_own_file())?;
     let (decided, facts) =
-        snapshot::take(|| decide::decide(&settings, &installation, before.clone()));
+        snapshot::take(|| decide::decide(settings, &installation, before.clone()));
     let warning = snapshot::judge(&facts, &|subject| {
         settings.dismiss.iter().any(|it| it == subject)
     })?;

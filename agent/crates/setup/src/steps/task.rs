@@ -179,7 +179,7 @@ impl ManagedData {
             .then(|| it.command.words().to_vec()),
         });
         Self {
-            database: settings.database.url().map(|_| node.file.clone()),
+            database: settings.database.url.as_ref().map(|_| node.file.clone()),
             // A project's further servers are released together with its first.
             further: (settings.databases.keys())
                 .filter(|name| Server::further(settings, name).is_none())

@@ -139,14 +139,15 @@ fn mysql_data_dirs(settings: &Settings) -> Vec<PathBuf> {
 
 /// `None` unless the agent runs a MySQL or MariaDB that is installed on the host.
 fn mysql_data_dir(settings: &Settings) -> Option<PathBuf> {
-    let is_mysql = !settings.database.url()?.endpoint()?.is_postgres;
+    let is_mysql = !settings.database.endpoint()?.is_postgres;
     let is_in_image = settings
         .compose
         .as_ref()
         .is_some_and(|it| it.database.is_some());
     let server = settings
         .database
-        .server()
+        .server
+        .as_ref()
         .filter(|_| is_mysql && !is_in_image)?;
     Some(real(&server.data_dir))
 }

@@ -155,7 +155,7 @@ impl Service {
         future: &BTreeMap<PathBuf, Option<u32>>,
         followed: Option<&Path>,
     ) -> Result<Self, Error> {
-        let server = settings.database.server();
+        let server = settings.database.server.as_ref();
         let writable = writable_paths(settings, future)?;
         let mut owners = BTreeSet::new();
         let file = settings.database.sqlite_file().map(Path::to_owned);
@@ -367,7 +367,7 @@ fn writable_paths(
     settings: &Settings,
     future: &BTreeMap<PathBuf, Option<u32>>,
 ) -> Result<BTreeSet<PathBuf>, ServiceError> {
-    let server = settings.database.server();
+    let server = settings.database.server.as_ref();
     let redis = settings.redis.as_ref();
     // SQLite creates files beside the database, and a shared file is replaced by a rename in its directory.
     let files = settings.files.values().map(|file| file.path.as_path());

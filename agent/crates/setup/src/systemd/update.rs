@@ -122,7 +122,7 @@ fn server_files() -> Result<Vec<HostFile>> {
     if !is_enabled || !Path::new(CONFIG).exists() {
         return Ok(Vec::new());
     }
-    let settings = crate::node::existing(CONFIG.as_ref())?.settings();
+    let settings = crate::node::existing(CONFIG.as_ref())?.config;
     let mut files = server_package::apparmor_rules(&settings)?;
     files.extend(server_package::freeze(&settings)?);
     Ok(files)

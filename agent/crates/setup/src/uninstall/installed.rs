@@ -156,9 +156,9 @@ fn notes(settings: &Settings, data_dir: &std::path::Path, role: Role) -> Vec<Str
     }];
     let further = settings.further_databases().map(|(_, own)| own.database);
     for database in [settings.database.clone()].into_iter().chain(further) {
-        let endpoint = database.url().and_then(|it| it.endpoint());
+        let endpoint = database.endpoint();
         let is_mysql = endpoint.is_some_and(|it| !it.is_postgres);
-        let Some(server) = database.server().filter(|_| is_mysql) else {
+        let Some(server) = database.server.as_ref().filter(|_| is_mysql) else {
             continue;
         };
         // The data of a container's server moves back into its volume.
@@ -194,17 +194,13 @@ fn account(
     in_image: Option<(&Compose, &Server)>,
 ) -> Result<Option<AgentAccount>> {
     let database = &settings.database;
-    let is_local = database.server().is_some() || database.is_per_node();
-    let Some(endpoint) = database
-        .url()
-        .and_then(|it| it.endpoint())
-        .filter(|_| is_local)
-    else {
+    let is_local = database.server.is_some() || database.is_per_node();
+    let Some(endpoint) = database.endpoint().filter(|_| is_local) else {
         return Ok(None);
     };
     let suffix = endpoint.user.strip_prefix("basic_agent");
     let is_ours = suffix.is_some_and(|it| it.chars().all(|c| c == '_' || c.is_ascii_digit()));
-    if !is_ours && database.server().is_none() {
+    if !is_ours && database.server.is_none() {
         return Ok(None);
     }
     let mut client = Vec::new();

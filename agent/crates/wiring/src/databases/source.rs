@@ -29,7 +29,7 @@ impl AwaitedSource {
     pub(super) fn find(settings: &Settings) -> Option<Self> {
         // A host that is set up anew as the first node may still have the file.
         let file = settings.node.data_dir.join(AWAITED_SOURCE_FILE);
-        Self::read(file).filter(|_| settings.database.auto_adopt())
+        Self::read(file).filter(|_| settings.database.auto_adopt)
     }
 
     fn read(file: PathBuf) -> Option<Self> {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_config::{Config, DatabaseSettings, RunOn, Settings, Sources, Writes};
+use basic_agent_config::{Config, RunOn, Settings, Sources, Writes};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_peer::Connector;
@@ -78,14 +78,10 @@ struct Origins {
 
 /// Whether the app's write requests all go to one node, whose files are then the right ones.
 pub fn has_one_writer(settings: &Settings) -> bool {
+    let database = &settings.database;
     settings.run_on == RunOn::Writer
-        || match settings.database {
-            DatabaseSettings::None | DatabaseSettings::Shared { .. } => false,
-            DatabaseSettings::PerNode { .. } => {
-                settings.config().database.writes != Writes::Anywhere
-            }
-            _ => true,
-        }
+        || database.is_primary()
+        || database.is_per_node() && database.writes != Writes::Anywhere
 }
 
 /// Begins to serve the other nodes, and returns the task that settles this node's added directories.
@@ -393,7 +389,7 @@ impl Origins {
             file: Some(file),
             ..Sources::default()
         };
-        let read = move || Some(Config::load(&sources).ok()?.settings().directories.paths);
+        let read = move || Some(Config::load(&sources).ok()?.config.directories.paths);
         // If the file is not valid by itself, the successor is informed after the restart.
         let Ok(Some(mut paths)) = spawn_blocking(read).await else {
             return Paths::new();

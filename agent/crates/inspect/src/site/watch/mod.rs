@@ -80,10 +80,7 @@ impl SiteWatch {
                 asked.retain(|it| Some(*it) == advertised || addresses::is_own(*it));
                 std::future::ready(Ok(asked))
             });
-        let keeper = Keeper::of(
-            &parts.settings.borrow().settings(),
-            parts.conditions.clone(),
-        );
+        let keeper = Keeper::of(&parts.settings.borrow().config, parts.conditions.clone());
         Arc::new(Self {
             network: network::Network::serve(&parts),
             parts,
@@ -220,7 +217,7 @@ impl SiteWatch {
     }
 
     fn settings(&self) -> Settings {
-        self.parts.settings.borrow().settings()
+        self.parts.settings.borrow().config.clone()
     }
 
     /// Other ports are only listed by `status`, unless the operator has asked for all addresses to work everywhere.
