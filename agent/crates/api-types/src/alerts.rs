@@ -67,7 +67,6 @@ pub struct NewSilence {
     /// From `1s` to `365d`.
     #[schema(example = "2h")]
     pub duration: String,
-    #[serde(alias = "why")]
     pub reason: Option<String>,
     /// The operator's name.
     pub by: Option<String>,

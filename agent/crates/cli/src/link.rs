@@ -72,7 +72,7 @@ pub(super) enum Link {
     /// A reachable primary hands over first, and no write is lost.
     Promote {
         /// Proceed without the primary. Its writes after the recovery point are missing until it returns.
-        #[arg(long, alias = "yes")]
+        #[arg(long)]
         force: bool,
         /// Only show the recovery point.
         #[arg(long)]

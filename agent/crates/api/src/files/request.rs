@@ -51,7 +51,6 @@ pub(super) struct DiffQuery {
 pub(super) struct EditQuery {
     /// The author.
     pub(super) by: Option<String>,
-    #[serde(alias = "why")]
     pub(super) message: Option<String>,
     /// The version that the change is based on, like `If-Match`.
     pub(super) base: Option<String>,
@@ -78,7 +77,6 @@ pub(super) struct PublishQuery {
     pub(super) base: Option<String>,
     /// The author.
     pub(super) by: Option<String>,
-    #[serde(alias = "why")]
     pub(super) message: Option<String>,
 }
 

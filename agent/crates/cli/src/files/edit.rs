@@ -101,7 +101,7 @@ struct Review {
 #[derive(Debug, Args)]
 pub(crate) struct Change {
     /// A description, for the history and the audit log.
-    #[arg(long, short, alias = "why", value_name = "TEXT")]
+    #[arg(long, short, value_name = "TEXT")]
     message: Option<String>,
     /// The author [default: $USER or $LOGNAME]
     #[arg(long, value_name = "NAME")]
