@@ -140,12 +140,6 @@ impl Traffic {
             )
         };
         let (database, replicating) = database.map(open).unzip();
-        if let Some(database) = database
-            .as_ref()
-            .filter(|_| settings.database.pauses_on_migrations)
-        {
-            database.pause_on_migrations();
-        }
         let pages = primary
             .clone()
             .filter(|_| settings.replicates_sqlite_files());

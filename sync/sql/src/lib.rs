@@ -80,6 +80,8 @@ pub struct Config {
     pub require_majority: bool,
     /// Keep generated ids apart. Without it, writes need a majority.
     pub id_stride: bool,
+    /// Pause on every schema change that is not an addition, until an operator decides.
+    pub pauses_on_migrations: bool,
     /// How long a response is held for the other nodes.
     pub apply_wait: Duration,
     /// How long a tombstone is kept at least.

@@ -44,6 +44,7 @@ pub fn settings(config: &Config, node: &str) -> Option<basic_sql::Config> {
         writes_anywhere: options.writes == Writes::Anywhere,
         require_majority: options.require_majority,
         id_stride: options.id_stride,
+        pauses_on_migrations: options.pauses_on_migrations,
         apply_wait: options.apply_wait,
         tombstone_age: config.replication.tombstone_age,
         directory: config.node.data_dir.join("database"),

@@ -192,11 +192,6 @@ impl Database {
         self.update(|view| view.was_writer = true);
     }
 
-    /// Pauses on every schema change that is not an addition, until an operator decides. Call it before the first round.
-    pub fn pause_on_migrations(&self) {
-        self.update(|view| view.pauses_on_migrations = true);
-    }
-
     /// Keeps this node from serving and from founding a cluster, for the given reason, until it has
     /// caught up with a database of the cluster.
     pub fn isolate(&self, reason: String) {

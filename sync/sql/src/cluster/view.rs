@@ -150,8 +150,6 @@ pub(super) struct View {
     pub(super) captured: u64,
     /// The last one whose response was released before that. Until it completes, all peers lag.
     pub(super) uncaptured: Option<u64>,
-    /// Only additions to the schema are replicated without an operator.
-    pub(super) pauses_on_migrations: bool,
     /// With topology `primary`, the only tables that are captured.
     pub(super) sink_tables: Option<BTreeSet<String>>,
     lags: BTreeMap<String, Lag>,
@@ -258,7 +256,6 @@ impl View {
             config,
             membership,
             link: None,
-            pauses_on_migrations: false,
             sink_tables: None,
             own,
             peers,

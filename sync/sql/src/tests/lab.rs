@@ -54,6 +54,7 @@ pub(crate) fn config(url: &str, directory: &Path) -> Config {
         writes_anywhere: false,
         require_majority: false,
         id_stride: true,
+        pauses_on_migrations: false,
         apply_wait: Duration::from_secs(1),
         tombstone_age: Duration::ZERO,
         directory: directory.to_owned(),

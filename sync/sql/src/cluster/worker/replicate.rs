@@ -37,7 +37,7 @@ impl Policy {
             }
         };
         self.writer = view.own.writer().filter(|_| !view.is_writer()).map(tables);
-        (self.follows, self.quiet_period) = (!view.pauses_on_migrations, QUIET_PERIOD);
+        (self.follows, self.quiet_period) = (!view.config.pauses_on_migrations, QUIET_PERIOD);
         self.keyless = view.keyless_policy();
     }
 }
