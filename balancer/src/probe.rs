@@ -39,6 +39,8 @@ pub struct ProbeConfig {
     pub healthy_threshold: u32,
     /// Consecutive failed checks that mark a healthy app unhealthy. Default 2.
     pub unhealthy_threshold: u32,
+    /// What a check sends and accepts.
+    pub options: ProbeOptions,
 }
 
 impl ProbeConfig {
@@ -51,6 +53,7 @@ impl ProbeConfig {
             timeout: Duration::from_secs(1),
             healthy_threshold: 1,
             unhealthy_threshold: 2,
+            options: ProbeOptions::default(),
         }
     }
 }
@@ -153,16 +156,13 @@ impl FailedCheck {
 
 /// Makes one request, for a caller that has its own timeout and judges the response itself. There is no response to judge
 /// if the check only connects, or is a gRPC call.
-pub async fn request_once(
-    config: &ProbeConfig,
-    options: &ProbeOptions,
-) -> Result<Option<http::Response<()>>, FailedCheck> {
-    request(config, options).await.map_err(FailedCheck)
+pub async fn request_once(config: &ProbeConfig) -> Result<Option<http::Response<()>>, FailedCheck> {
+    request(config).await.map_err(FailedCheck)
 }
 
 /// Whether a check with these settings is an ordinary HTTP request.
-pub fn is_http(config: &ProbeConfig, options: &ProbeOptions) -> bool {
-    !options.connect_only && config.path.path() != call::METHOD
+pub fn is_http(config: &ProbeConfig) -> bool {
+    !config.options.connect_only && config.path.path() != call::METHOD
 }
 
 /// Constructors for a running probe.
@@ -172,17 +172,12 @@ pub struct Probe;
 impl Probe {
     /// Starts the checks. Must be called on a tokio runtime.
     pub fn spawn(config: ProbeConfig) -> ProbeHandle {
-        Self::spawn_with(config, ProbeOptions::default())
+        Self::following(watch::channel(config).1)
     }
 
-    /// Like [`Probe::spawn`], with options.
-    pub fn spawn_with(config: ProbeConfig, options: ProbeOptions) -> ProbeHandle {
-        Self::following(watch::channel((config, options)).1)
-    }
-
-    /// Like [`Probe::spawn_with`], with settings that may change. A change keeps the verdict and starts a check.
-    pub fn following(settings: watch::Receiver<(ProbeConfig, ProbeOptions)>) -> ProbeHandle {
-        let config = settings.borrow().0.clone();
+    /// Like [`Probe::spawn`], with settings that may change. A change keeps the verdict and starts a check.
+    pub fn following(settings: watch::Receiver<ProbeConfig>) -> ProbeHandle {
+        let config = settings.borrow().clone();
         let results = CheckResults::new(config.healthy_threshold, config.unhealthy_threshold);
         let (publisher, health) = watch::channel(results.health(SystemTime::now()));
         let task = tokio::spawn(probe(settings, results, publisher));
@@ -193,7 +188,7 @@ impl Probe {
     /// healthy unless `is_due` holds, and from then on until its checks fail. A failure is kept
     /// for a while after its time, so that it is reported and other nodes are tried first.
     pub fn following_while(
-        settings: watch::Receiver<(ProbeConfig, ProbeOptions)>,
+        settings: watch::Receiver<ProbeConfig>,
         mut is_due: watch::Receiver<bool>,
     ) -> ProbeHandle {
         const FAILURE_MEMORY: Duration = Duration::from_secs(600);
@@ -251,15 +246,15 @@ impl Drop for ProbeHandle {
 }
 
 async fn probe(
-    mut settings: watch::Receiver<(ProbeConfig, ProbeOptions)>,
+    mut settings: watch::Receiver<ProbeConfig>,
     mut results: CheckResults,
     publisher: watch::Sender<AppHealth>,
 ) {
     loop {
-        let (config, options) = settings.borrow_and_update().clone();
+        let config = settings.borrow_and_update().clone();
         results.set_thresholds(config.healthy_threshold, config.unhealthy_threshold);
         let started = Instant::now();
-        let result = match timeout(config.timeout, check(&config, &options)).await {
+        let result = match timeout(config.timeout, check(&config)).await {
             Ok(Ok(())) => Ok(started.elapsed()),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(CheckError::TimedOut(config.timeout).to_string()),
@@ -287,19 +282,16 @@ async fn probe(
     }
 }
 
-async fn check(config: &ProbeConfig, options: &ProbeOptions) -> Result<(), CheckError> {
-    match request(config, options).await? {
-        Some(response) if !options.accepts(response.status()) => {
+async fn check(config: &ProbeConfig) -> Result<(), CheckError> {
+    match request(config).await? {
+        Some(response) if !config.options.accepts(response.status()) => {
             Err(CheckError::Status(response.status()))
         }
         _ => Ok(()),
     }
 }
 
-async fn request(
-    config: &ProbeConfig,
-    options: &ProbeOptions,
-) -> Result<Option<http::Response<()>>, CheckError> {
+async fn request(config: &ProbeConfig) -> Result<Option<http::Response<()>>, CheckError> {
     let target = &config.target;
     let is_call = config.path.path() == call::METHOD;
     let version = if is_call {
@@ -314,7 +306,7 @@ async fn request(
             target: target.clone(),
             source,
         })?;
-    if options.connect_only {
+    if config.options.connect_only {
         return Ok(None);
     }
     if is_call {
@@ -322,7 +314,7 @@ async fn request(
         return Ok(None);
     }
     let request = Get::new(&target.host(), config.path.as_str(), PROBE_AGENT)?;
-    let request = request.with_headers(options.headers.clone());
+    let request = request.with_headers(config.options.headers.clone());
     Ok(Some(request.head(stream).await?))
 }
 

@@ -34,13 +34,7 @@ pub(super) async fn start(
             files: files.clone(),
             id: id.parse().expect("validated with the configuration"),
             settings: file.clone(),
-            probe: Box::new(move || {
-                let config = current.borrow();
-                (
-                    settings::probe(&config, app.clone()),
-                    config.app.probe_options(),
-                )
-            }),
+            probe: Box::new(move || settings::probe(&current.borrow(), app.clone())),
             drain_delay: config.gossip.interval * DRAIN_ROUNDS,
         };
         let restart = file.restart.then(|| restart(context, id));

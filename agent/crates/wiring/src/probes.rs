@@ -25,12 +25,7 @@ pub fn app_while(
     app: Target,
     is_due: Option<watch::Receiver<bool>>,
 ) -> (ProbeHandle, impl Future<Output = ()>) {
-    let of = move |config: &Config| {
-        (
-            settings::probe(config, app.clone()),
-            config.app.probe_options(),
-        )
-    };
+    let of = move |config: &Config| settings::probe(config, app.clone());
     let (sender, receiver) = watch::channel(of(&config.borrow_and_update()));
     let probe = match is_due {
         Some(is_due) => Probe::following_while(receiver, is_due),

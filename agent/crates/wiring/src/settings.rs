@@ -193,7 +193,10 @@ pub fn probe(config: &Config, app: Target) -> ProbeConfig {
     // Checked by the configuration: it begins with a slash and has no spaces.
     let path = PathAndQuery::try_from(config.app.health.as_str())
         .unwrap_or_else(|_| PathAndQuery::from_static("/health"));
-    pace(config).probe(app, path)
+    ProbeConfig {
+        options: config.app.probe_options(),
+        ..pace(config).probe(app, path)
+    }
 }
 
 /// The probe of a service, which has the app's pace.

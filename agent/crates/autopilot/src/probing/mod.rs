@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basic_agent_api_types::candidacy::Symptom;
-use basic_balancer::probe::{FailedCheck, PROBE_AGENT, ProbeConfig, ProbeOptions, request_once};
+use basic_balancer::probe::{FailedCheck, PROBE_AGENT, ProbeConfig, request_once};
 use http::header::{AGE, CONTENT_TYPE, COOKIE, HeaderName, SERVER, SET_COOKIE, VIA};
 
 /// The bytes of cookies that a probe keeps. Servers refuse a header of twice that.
@@ -69,20 +69,16 @@ impl Prober {
     /// `None` if the probe has passed, and is not of a kind that has a response.
     ///
     /// A request that is abandoned takes its cookies along, because a worker that hangs may keep their session locked.
-    pub(crate) async fn request(
-        &mut self,
-        probe: &ProbeConfig,
-        options: &ProbeOptions,
-    ) -> Result<Option<Head>, Fault> {
+    pub(crate) async fn request(&mut self, probe: &ProbeConfig) -> Result<Option<Head>, Fault> {
         let cookies = std::mem::take(&mut self.cookies);
-        let mut options = options.clone();
+        let mut probe = probe.clone();
         let line = Vec::from_iter(cookies.values().map(String::as_str)).join("; ");
         if !line.is_empty()
             && let Ok(value) = line.parse()
         {
-            options.headers.entry(COOKIE).or_insert(value);
+            probe.options.headers.entry(COOKIE).or_insert(value);
         }
-        let outcome = request_once(probe, &options).await;
+        let outcome = request_once(&probe).await;
         self.cookies = cookies;
         let head = outcome.map_err(|error| Fault::new(Symptom::Down, error))?;
         if let Some(head) = &head {

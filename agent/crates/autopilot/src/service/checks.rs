@@ -16,7 +16,7 @@ use basic_agent_config::WebhookUrl;
 use basic_agent_observe::logs;
 use basic_agent_wiring::settings;
 use basic_balancer::Target;
-use basic_balancer::probe::{ProbeConfig, ProbeOptions};
+use basic_balancer::probe::ProbeConfig;
 use tokio::time::{sleep, timeout};
 use tracing::info;
 
@@ -87,21 +87,12 @@ impl Service {
         }
     }
 
-    fn probe_options(&self, config: &Config) -> ProbeOptions {
-        if self.is_app() {
-            config.app.probe_options()
-        } else {
-            ProbeOptions::default()
-        }
-    }
-
     async fn try_health(&self, config: &Config, url: Option<&WebhookUrl>) -> Result<(), Fault> {
         let probe = self.probe(config, url, &mut None).await?;
-        let options = self.probe_options(config);
         let limit = self.context.busy_timeout();
-        let response = timeout(limit, Prober::default().request(&probe, &options)).await;
+        let response = timeout(limit, Prober::default().request(&probe)).await;
         match response.map_err(|_| Fault::timed_out(limit))?? {
-            Some(head) if !options.accepts(head.status()) => Err(Fault::rejected(&head)),
+            Some(head) if !probe.options.accepts(head.status()) => Err(Fault::rejected(&head)),
             _ => Ok(()),
         }
     }
@@ -199,15 +190,15 @@ impl Service {
             .probe(config, checker.url.as_ref(), &mut checker.target)
             .await?;
         logs::omit_checks(self.source(), probe.path.as_str());
-        let options = self.probe_options(config);
-        let head = self
-            .send(life, &probe, &options, &mut checker.prober)
-            .await?;
+        let head = self.send(life, &probe, &mut checker.prober).await?;
         let latency = began.elapsed();
         checker.is_redirected = head
             .as_ref()
             .is_some_and(|head| head.status().is_redirection());
-        if let Some(head) = head.as_ref().filter(|head| !options.accepts(head.status())) {
+        if let Some(head) = head
+            .as_ref()
+            .filter(|head| !probe.options.accepts(head.status()))
+        {
             let mut fault = Fault::rejected(head);
             // Traefik responds so until it has found the container behind it, and visitors must wait for that.
             if head.status() == 404 && self.is_front() {
@@ -216,7 +207,7 @@ impl Service {
             return Err(fault);
         }
         if !life.has_been_ready() && self.unit().or(self.container()).is_some() {
-            check_gateway(&probe, &options, &mut checker.prober).await?;
+            check_gateway(&probe, &mut checker.prober).await?;
         }
         let is_due = !life.has_been_ready()
             || checker
@@ -225,11 +216,12 @@ impl Service {
         if is_due && self.is_supervised() && head.as_ref().is_some_and(may_be_cached) {
             checker.uncached = None;
             let head = self
-                .send(life, &uncached(&probe), &options, &mut checker.prober)
+                .send(life, &uncached(&probe), &mut checker.prober)
                 .await?;
             // An app that routes by the whole URL responds with 404, which also shows that it runs.
-            let error = head
-                .filter(|head| head.status().is_server_error() && !options.accepts(head.status()));
+            let error = head.filter(|head| {
+                head.status().is_server_error() && !probe.options.accepts(head.status())
+            });
             match error.as_ref().map(Fault::rejected) {
                 Some(fault) if checker.accepts_query || !fault.is_own => return Err(fault),
                 fault => checker.accepts_query = fault.is_none(),
@@ -262,11 +254,10 @@ impl Service {
         &self,
         life: &LifeCycle,
         probe: &ProbeConfig,
-        options: &ProbeOptions,
         prober: &mut Prober,
     ) -> Result<Option<Head>, Fault> {
         let began = Instant::now();
-        let mut checking = pin!(prober.request(probe, options));
+        let mut checking = pin!(prober.request(probe));
         if let Ok(result) = timeout(probe.timeout, &mut checking).await {
             return result;
         }
@@ -347,17 +338,14 @@ impl Service {
 }
 
 /// A web server in front of a starting unit passes a check that only connects, or that accepts its 502.
-async fn check_gateway(
-    probe: &ProbeConfig,
-    options: &ProbeOptions,
-    prober: &mut Prober,
-) -> Result<(), Fault> {
+async fn check_gateway(probe: &ProbeConfig, prober: &mut Prober) -> Result<(), Fault> {
+    let options = &probe.options;
     if !options.connect_only && !options.statuses.iter().any(|range| range.contains(&502)) {
         return Ok(());
     }
-    let mut options = options.clone();
-    options.connect_only = false;
-    match timeout(probe.timeout, prober.request(probe, &options)).await {
+    let mut probe = probe.clone();
+    probe.options.connect_only = false;
+    match timeout(probe.timeout, prober.request(&probe)).await {
         Ok(Ok(Some(head))) if matches!(head.status().as_u16(), 502..=504) => {
             Err(Fault::rejected(&head))
         }

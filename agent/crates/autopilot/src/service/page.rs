@@ -11,7 +11,7 @@ use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition, Symptom};
 use basic_agent_config::Config;
 use basic_agent_control::records::{RecordError, Table};
 use basic_agent_wiring::settings;
-use basic_balancer::probe::{ProbeConfig, ProbeOptions, is_http};
+use basic_balancer::probe::{ProbeConfig, is_http};
 use http::uri::PathAndQuery;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
@@ -70,7 +70,6 @@ enum Outcome {
 /// The way to the front page.
 struct Request {
     probe: ProbeConfig,
-    options: ProbeOptions,
     host: String,
     key: String,
 }
@@ -262,24 +261,19 @@ impl Service {
     /// `None` if the app is not probed by HTTP.
     fn page_request(&self, config: &Config) -> Option<Request> {
         let mut probe = settings::probe(config, self.context.app.clone());
-        let options = config.app.probe_options();
-        if !is_http(&probe, &options) {
+        if !is_http(&probe) {
             return None;
         }
         probe.path = PathAndQuery::from_static("/");
-        let named = options
+        let named = probe
+            .options
             .headers
             .get(http::header::HOST)
             .and_then(|host| host.to_str().ok());
         let host = named.map_or_else(|| probe.target.host(), str::to_owned);
         let key =
             blake3::hash(format!("{} {host}", config.app.url).as_bytes()).to_hex()[..16].to_owned();
-        Some(Request {
-            probe,
-            options,
-            host,
-            key,
-        })
+        Some(Request { probe, host, key })
     }
 
     async fn visit(
@@ -382,14 +376,15 @@ impl Service {
 impl Request {
     /// Whether the operator has named a redirect's status in `[app] probe_statuses`.
     fn accepts_redirects(&self) -> bool {
-        self.options
+        self.probe
+            .options
             .statuses
             .iter()
             .any(|range| (300..400).contains(range.start()))
     }
 
     async fn get(&self, probe: &ProbeConfig, prober: &mut Prober) -> Result<Head, Fault> {
-        match prober.request(probe, &self.options).await? {
+        match prober.request(probe).await? {
             Some(head) if head.status().is_server_error() => Err(Fault::rejected(&head)),
             Some(head) => Ok(head),
             None => Err(Fault::new(Symptom::Error, "the response is no page")),

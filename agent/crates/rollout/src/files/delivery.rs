@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use basic_agent_api_types::files::ListenerKind;
 use basic_agent_config::{CommandLine, FileSettings, ReloadSignal};
 use basic_agent_control::os::subprocess::CommandHook;
-use basic_balancer::probe::{AppState, Probe, ProbeConfig, ProbeHandle, ProbeOptions};
+use basic_balancer::probe::{AppState, Probe, ProbeConfig, ProbeHandle};
 use basic_membership::{AnnouncedState, MemberState};
 use basic_os::pace;
 use basic_os::{atomic, paths};
@@ -48,7 +48,7 @@ pub struct Delivery {
     /// Where to write it and how to reload.
     pub settings: FileSettings,
     /// Returns the app's current probe settings.
-    pub probe: Box<dyn Fn() -> (ProbeConfig, ProbeOptions) + Send + Sync>,
+    pub probe: Box<dyn Fn() -> ProbeConfig + Send + Sync>,
     /// How long other nodes take to learn that this one is draining.
     pub drain_delay: Duration,
 }
@@ -559,16 +559,12 @@ impl Courier {
     }
 
     fn start_probe(&self) -> ProbeHandle {
-        let (config, options) = (self.probe)();
-        Probe::spawn_with(
-            ProbeConfig {
-                interval: PROBE_INTERVAL,
-                healthy_threshold: 1,
-                unhealthy_threshold: 2,
-                ..config
-            },
-            options,
-        )
+        Probe::spawn(ProbeConfig {
+            interval: PROBE_INTERVAL,
+            healthy_threshold: 1,
+            unhealthy_threshold: 2,
+            ..(self.probe)()
+        })
     }
 
     async fn on_disk<T: Send + 'static>(
