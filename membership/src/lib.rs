@@ -64,7 +64,7 @@ pub use event::{Cause, Event, EventKind, EventStream, Lagged};
 pub use identity::{Identity, Incarnation};
 pub use leave::LeaveReport;
 pub use member::{Member, MemberState, Members};
-pub use metadata::{AnnouncedState, AppInfo, Metadata};
+pub use metadata::{AnnouncedState, AppInfo, Hold, Metadata};
 pub use name::{ClusterName, NodeId};
 pub use roster::RosterEntry;
 pub use transport::keyring::{GossipKey, KeyId, KeyIdError, Keyring, KeyringError};

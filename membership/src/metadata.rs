@@ -15,6 +15,7 @@ use crate::error::MetadataError;
 use crate::transport::keyring::KeyId;
 
 pub(crate) mod codec;
+pub mod sentence;
 
 /// Maximum number of labels on a node.
 pub const LABELS_MAX: usize = 16;
@@ -79,6 +80,45 @@ impl AnnouncedState {
     }
 }
 
+/// Why a node holds requests back from its app, whether or not the app is healthy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Hold {
+    /// The app stands by, or is starting.
+    Start,
+    /// The agent is replacing the app's processes.
+    Restart,
+    /// A deployment is updating the app.
+    Update,
+    /// A deployment keeps the app out of rotation for another reason.
+    Withdrawal,
+}
+
+impl Hold {
+    const ALL: [Self; 4] = [Self::Start, Self::Restart, Self::Update, Self::Withdrawal];
+
+    /// The name used in gossip.
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Start => "start",
+            Self::Restart => "restart",
+            Self::Update => "update",
+            Self::Withdrawal => "withdrawal",
+        }
+    }
+}
+
+/// Begins the description of an app that has a [`Hold`].
+const NOT_SERVING: &str = "not serving: ";
+
+/// Describes an app for people, given the reason for its failure or its hold.
+pub fn describe_app(hold: Option<Hold>, reason: &str) -> String {
+    match hold {
+        Some(_) => format!("{NOT_SERVING}{reason}"),
+        None => reason.to_owned(),
+    }
+}
+
 /// The node's local app, as seen by the node's own health probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppInfo {
@@ -89,7 +129,9 @@ pub struct AppInfo {
     pub healthy: bool,
     /// When the current health status began, in milliseconds since the Unix epoch on the node's clock.
     pub since_ms: u64,
-    /// A human-readable reason why it is unhealthy; at most [`REASON_LEN_MAX`] bytes.
+    /// Why requests for it must wait or go to another node, if they must.
+    pub hold: Option<Hold>,
+    /// Why it is unhealthy or has a hold, for people only; at most [`REASON_LEN_MAX`] bytes.
     pub reason: Option<String>,
 }
 
@@ -100,6 +142,11 @@ impl AppInfo {
         self.healthy = healthy;
         self.since_ms = since_ms;
         self.reason = reason.map(shorten).filter(|reason| !reason.is_empty());
+    }
+
+    /// The hold and the reason in words.
+    pub fn description(&self) -> Option<String> {
+        Some(describe_app(self.hold, self.reason.as_ref()?))
     }
 }
 
@@ -123,8 +170,7 @@ pub struct Metadata {
     pub replica: Option<String>,
     /// The node has detected that its clock is ahead of most other nodes' clocks.
     pub clock_ahead: bool,
-    /// It cannot store writes at present. Always false for agents too old to announce it.
-    #[serde(default)]
+    /// It cannot store writes at present.
     pub writes_refused: bool,
     /// When the node last explicitly joined the cluster. Set by
     /// [`Cluster::join`](crate::Cluster::join) from the identity.
@@ -145,6 +191,7 @@ impl Metadata {
                 address: None,
                 healthy: false,
                 since_ms: 0,
+                hold: None,
                 reason: None,
             },
             weight: 100,

@@ -6,14 +6,15 @@
 //! | `protocol` | a decimal number |
 //! | `api` | `address:port`, or empty |
 //! | `app-address` | `host:port`, or empty |
-//! | `app-health` | `up MS` or `down MS [reason]` |
+//! | `app-status` | `up` or `down`, `MS`, the hold or `-`, and the reason if there is one |
+//! | `app-health` | see [`sentence`] |
 //! | `weight` | a decimal number |
 //! | `labels` | a JSON object of strings, keys in order |
 //! | `replica` | text, or empty |
 //! | `clock` | `ahead`, or empty |
 //! | `joined` | a decimal number |
 //! | `keys` | key ids of eight hexadecimal digits, separated by single spaces |
-//! | `writes` | `refused`, or empty; older agents omit it |
+//! | `writes` | `refused`, or empty |
 //! | `format` | `1` |
 //!
 //! Every key is always present, and none is ever deleted: an absent field is an empty value. So
@@ -27,8 +28,8 @@ use std::net::SocketAddr;
 use thiserror::Error;
 
 use super::{
-    AnnouncedState, AppInfo, LABEL_NAME_LEN_MAX, LABEL_VALUE_LEN_MAX, LABELS_LEN_MAX, LABELS_MAX,
-    METADATA_LEN_MAX, Metadata, REASON_LEN_MAX, REPLICA_LEN_MAX, labels_len,
+    AnnouncedState, AppInfo, Hold, LABEL_NAME_LEN_MAX, LABEL_VALUE_LEN_MAX, LABELS_LEN_MAX,
+    LABELS_MAX, METADATA_LEN_MAX, Metadata, REASON_LEN_MAX, REPLICA_LEN_MAX, labels_len, sentence,
 };
 use crate::directive::JoinMark;
 use crate::error::MetadataError;
@@ -38,7 +39,7 @@ const STATE: &str = "state";
 const PROTOCOL: &str = "protocol";
 const API: &str = "api";
 const APP_ADDRESS: &str = "app-address";
-const APP_HEALTH: &str = "app-health";
+const APP_STATUS: &str = "app-status";
 const WEIGHT: &str = "weight";
 const LABELS: &str = "labels";
 const REPLICA: &str = "replica";
@@ -49,6 +50,7 @@ const WRITES: &str = "writes";
 const FORMAT: &str = "format";
 
 const FORMAT_VERSION: &str = "1";
+const NO_HOLD: &str = "-";
 
 /// An invalid value from a peer. Names only the key, because the value is untrusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -61,16 +63,6 @@ pub(crate) struct DecodeError {
 pub(crate) fn encode(metadata: &Metadata) -> Result<Vec<(&'static str, String)>, MetadataError> {
     check(metadata)?;
     let app = &metadata.app;
-    let health = match (app.healthy, &app.reason) {
-        (healthy, None) => format!("{} {}", if healthy { "up" } else { "down" }, app.since_ms),
-        (healthy, Some(reason)) => {
-            format!(
-                "{} {} {reason}",
-                if healthy { "up" } else { "down" },
-                app.since_ms
-            )
-        }
-    };
     let encoded = vec![
         (STATE, metadata.announced.as_str().to_owned()),
         (PROTOCOL, metadata.protocol.to_string()),
@@ -81,7 +73,8 @@ pub(crate) fn encode(metadata: &Metadata) -> Result<Vec<(&'static str, String)>,
                 .map_or(String::new(), |address| address.to_string()),
         ),
         (APP_ADDRESS, app.address.clone().unwrap_or_default()),
-        (APP_HEALTH, health),
+        (APP_STATUS, encode_status(app)),
+        (sentence::KEY, sentence::encode(app)),
         (WEIGHT, metadata.weight.to_string()),
         (LABELS, encode_labels(&metadata.labels)),
         (REPLICA, metadata.replica.clone().unwrap_or_default()),
@@ -122,8 +115,10 @@ pub(crate) fn decode<'a>(
         Some(_) => return Err(DecodeError { key: FORMAT }),
     }
     let field = |key: &'static str| value(key).ok_or(DecodeError { key });
-    let (healthy, since_ms, reason) =
-        decode_health(field(APP_HEALTH)?).ok_or(DecodeError { key: APP_HEALTH })?;
+    let app = match value(APP_STATUS) {
+        Some(text) => decode_status(text),
+        None => value(sentence::KEY).and_then(sentence::decode),
+    };
     let metadata = Metadata {
         announced: decode_state(field(STATE)?).ok_or(DecodeError { key: STATE })?,
         protocol: decode_number(field(PROTOCOL)?).ok_or(DecodeError { key: PROTOCOL })?,
@@ -136,15 +131,13 @@ pub(crate) fn decode<'a>(
         },
         app: AppInfo {
             address: optional(field(APP_ADDRESS)?),
-            healthy,
-            since_ms,
-            reason,
+            ..app.ok_or(DecodeError { key: APP_STATUS })?
         },
         weight: decode_number(field(WEIGHT)?).ok_or(DecodeError { key: WEIGHT })?,
         labels: decode_labels(field(LABELS)?).ok_or(DecodeError { key: LABELS })?,
         replica: optional(field(REPLICA)?),
         clock_ahead: decode_clock(field(CLOCK)?).ok_or(DecodeError { key: CLOCK })?,
-        writes_refused: value(WRITES) == Some("refused"),
+        writes_refused: field(WRITES)? == "refused",
         joined: decode_number(field(JOINED)?)
             .map(JoinMark)
             .ok_or(DecodeError { key: JOINED })?,
@@ -172,7 +165,7 @@ fn check(metadata: &Metadata) -> Result<(), MetadataError> {
         && (reason.len() > REASON_LEN_MAX || !plain(reason) || reason.trim() != reason)
     {
         return field(
-            APP_HEALTH,
+            APP_STATUS,
             "the reason must be 1 to 120 bytes of plain, trimmed text",
         );
     }
@@ -218,15 +211,45 @@ fn decode_number<N: std::str::FromStr + ToString>(text: &str) -> Option<N> {
     (number.to_string() == text).then_some(number)
 }
 
-fn decode_health(text: &str) -> Option<(bool, u64, Option<String>)> {
-    let mut parts = text.splitn(3, ' ');
-    let healthy = match parts.next()? {
+fn encode_status(app: &AppInfo) -> String {
+    let verdict = encode_verdict(app);
+    let hold = app.hold.map_or(NO_HOLD, Hold::as_str);
+    match &app.reason {
+        Some(reason) => format!("{verdict} {hold} {reason}"),
+        None => format!("{verdict} {hold}"),
+    }
+}
+
+/// The result has no address.
+fn decode_status(text: &str) -> Option<AppInfo> {
+    let mut parts = text.splitn(4, ' ');
+    let mut app = decode_verdict(parts.next()?, parts.next()?)?;
+    app.hold = match parts.next()? {
+        NO_HOLD => None,
+        name => Some(Hold::ALL.into_iter().find(|hold| hold.as_str() == name)?),
+    };
+    app.reason = parts.next().map(str::to_owned);
+    Some(app)
+}
+
+pub(super) fn encode_verdict(app: &AppInfo) -> String {
+    let verdict = if app.healthy { "up" } else { "down" };
+    format!("{verdict} {}", app.since_ms)
+}
+
+pub(super) fn decode_verdict(verdict: &str, since_ms: &str) -> Option<AppInfo> {
+    let healthy = match verdict {
         "up" => true,
         "down" => false,
         _ => return None,
     };
-    let since_ms = decode_number(parts.next()?)?;
-    Some((healthy, since_ms, parts.next().map(str::to_owned)))
+    Some(AppInfo {
+        address: None,
+        healthy,
+        since_ms: decode_number(since_ms)?,
+        hold: None,
+        reason: None,
+    })
 }
 
 pub(super) fn encode_labels(labels: &BTreeMap<String, String>) -> String {
@@ -315,8 +338,8 @@ mod tests {
             protocol in any::<u16>(),
             api in prop::option::of(any::<SocketAddr>()),
             address in prop::option::of("[a-z0-9.-]{1,20}:[1-9][0-9]{0,3}"),
-            healthy in any::<bool>(),
-            since_ms in any::<u64>(),
+            (healthy, since_ms) in any::<(bool, u64)>(),
+            hold in prop::option::of(prop::sample::select(&Hold::ALL[..])),
             reason in prop::option::of("[a-zé]([a-zé ]{0,30}[a-zé])?"),
             weight in any::<u32>(),
             labels in prop::collection::btree_map("[a-z\"\\\\]{1,10}", "[^\\p{Cc}]{0,10}", 0..8),
@@ -328,7 +351,7 @@ mod tests {
             let api = api.map(|address| SocketAddr::new(address.ip(), address.port()));
             Metadata {
                 announced, protocol, api,
-                app: AppInfo { address, healthy, since_ms, reason },
+                app: AppInfo { address, healthy, since_ms, hold, reason },
                 weight, labels, replica, clock_ahead, writes_refused,
                 joined: JoinMark(joined),
                 keys: keys.into_iter().map(KeyId).collect(),
@@ -346,7 +369,7 @@ mod tests {
         #[test]
         fn a_prefix_of_the_keys_is_not_yet_a_member(
             metadata in valid_metadata(),
-            kept in 0usize..13,
+            kept in 0usize..14,
         ) {
             let mut encoded = encode(&metadata).unwrap();
             encoded.truncate(kept);
@@ -357,7 +380,7 @@ mod tests {
         fn no_value_of_a_peer_panics(
             metadata in valid_metadata(),
             key in prop::sample::select(vec![
-                STATE, PROTOCOL, API, APP_ADDRESS, APP_HEALTH, WEIGHT, LABELS, REPLICA, CLOCK, JOINED,
+                STATE, PROTOCOL, API, APP_ADDRESS, APP_STATUS, WEIGHT, LABELS, REPLICA, CLOCK, JOINED,
                 KEYS, FORMAT,
             ]),
             value in ".{0,200}",
@@ -381,8 +404,9 @@ mod tests {
             (API, "nowhere"),
             (APP_ADDRESS, "host:0"),
             (APP_ADDRESS, "http://evil/"),
-            (APP_HEALTH, "up"),
-            (APP_HEALTH, "up 01"),
+            (APP_STATUS, "up 1"),
+            (APP_STATUS, "up 1 asleep"),
+            (APP_STATUS, "up 01 -"),
             (WEIGHT, "-1"),
             (LABELS, "[1]"),
             (LABELS, "{\"a\":1}"),
@@ -411,11 +435,19 @@ mod tests {
             let mut map = to_map(whole.clone());
             map.remove(*key);
             let expected = match *key {
-                WRITES => Ok(Some(Metadata::new(1))),
+                APP_STATUS | sentence::KEY => Ok(Some(Metadata::new(1))),
                 key => Err(DecodeError { key }),
             };
             assert_eq!(decode(lookup(&map)), expected);
         }
+    }
+
+    #[test]
+    fn a_reason_that_reads_like_a_hold_is_none() {
+        let mut metadata = Metadata::new(1);
+        metadata.app.reason = Some("not serving: restarting".to_owned());
+        let map = to_map(encode(&metadata).unwrap());
+        assert_eq!(decode(lookup(&map)), Ok(Some(metadata)));
     }
 
     /// The maximum number of labels, with values padded to a total of `len` bytes.
@@ -460,6 +492,7 @@ mod tests {
                 address: Some(format!("{host}:65535")),
                 healthy: false,
                 since_ms: u64::MAX,
+                hold: Some(Hold::Withdrawal),
                 reason: Some("r".repeat(REASON_LEN_MAX)),
             },
             weight: u32::MAX,

@@ -233,6 +233,7 @@ fn metadata(n: usize) -> Metadata {
             address: Some(format!("{host}:8080")),
             healthy: true,
             since_ms: 1_790_000_000_000,
+            hold: None,
             reason: None,
         },
         replica: Some(format!("n{n}@1790000000000")),

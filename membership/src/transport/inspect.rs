@@ -37,7 +37,7 @@ pub(crate) const MEMBERS_MAX: usize = DIGEST_LEN_MAX / 42;
 pub(crate) const DECODED_LEN_MAX: usize = 1024 * 1024;
 /// Maximum version or initial heartbeat: 34 years at a thousand per second.
 pub(crate) const VERSION_MAX: u64 = 1 << 40;
-/// Maximum number of distinct keys that one node may ever have. This version uses thirteen.
+/// Maximum number of distinct keys that one node may ever have. This version uses fourteen.
 pub(crate) const KEYS_MAX: usize = 32;
 
 const KEY_LEN_MAX: usize = 32;

@@ -68,17 +68,6 @@ pub enum ProcessState {
     Unknown,
 }
 
-/// An app's reason begins with this while requests for it must wait, as on a standby and after a launch.
-///
-/// The metadata in gossip cannot gain a field. Earlier releases ignore the reason of a healthy app.
-pub const NOT_SERVING: &str = "not serving: ";
-
-/// After [`NOT_SERVING`], the reason of an app that a deployment has taken out of rotation begins with this.
-pub const BEING_UPDATED: &str = "being updated to ";
-
-/// The reason of an app that counts as unhealthy because of a service begins with this.
-pub const SERVICE_FAILS: &str = "its service ";
-
 /// Everything that the agents launch.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]

@@ -3,11 +3,9 @@
 //! Each part of the agent reports what it observes as a [`NodeCondition`], and decides nothing. [`candidacy`] is the one
 //! place that weighs them. The election of every store, `handover`, `deploy`, `/readyz` and `status` all ask it.
 
-use basic_membership::{AnnouncedState, AppInfo, Member};
+use basic_membership::{AnnouncedState, AppInfo, Hold, Member};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use crate::app_reason::{AppReason, Cause};
 
 /// One observation about a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -21,6 +19,20 @@ pub struct NodeCondition {
     /// How the app fails, for a condition about that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub symptom: Option<Symptom>,
+    /// Only the node itself knows this.
+    #[serde(skip)]
+    pub cause: Option<AppCause>,
+}
+
+/// What is behind a condition of the app, where its kind leaves that open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AppCause {
+    /// The agent is replacing the app's processes.
+    Restart,
+    /// One of the app's services fails.
+    Service,
+    /// The health check gets a status from 400 to 499, so the server may not be the app.
+    ClientError,
 }
 
 /// The kinds of conditions. Of two that weigh the same, the earlier one is named as the reason.
@@ -232,21 +244,20 @@ pub fn of_state(state: AnnouncedState) -> Option<NodeCondition> {
     ))
 }
 
-/// The condition of an app of which only the released verdict is known, as from an earlier release.
-pub fn of_released(app: &AppInfo) -> Option<NodeCondition> {
+/// The condition that follows from what a member announces about its app.
+pub fn of_app(app: &AppInfo) -> Option<NodeCondition> {
     if app.healthy {
         return None;
     }
-    Some(match app.reason.as_deref().map(AppReason::parse) {
-        None => NodeCondition::unchecked(),
-        Some(reason) if reason.cause == Cause::Update => {
-            NodeCondition::new(ConditionKind::Updating, reason.text)
-        }
-        Some(reason) if reason.cause == Cause::Restart => {
-            NodeCondition::new(ConditionKind::Withdrawn, reason.text)
-        }
-        Some(reason) => NodeCondition::new(ConditionKind::AppFailing, reason.text),
-    })
+    let Some(reason) = &app.reason else {
+        return Some(NodeCondition::unchecked());
+    };
+    let kind = match app.hold {
+        Some(Hold::Update) => ConditionKind::Updating,
+        Some(Hold::Restart | Hold::Withdrawal) => ConditionKind::Withdrawn,
+        Some(Hold::Start) | None => ConditionKind::AppFailing,
+    };
+    Some(NodeCondition::new(kind, reason))
 }
 
 impl Candidacy {
@@ -281,6 +292,7 @@ impl NodeCondition {
             reason: reason.into(),
             since: None,
             symptom: None,
+            cause: None,
         }
     }
 
@@ -295,13 +307,17 @@ impl NodeCondition {
         Self { symptom, ..self }
     }
 
+    pub fn with_cause(self, cause: Option<AppCause>) -> Self {
+        Self { cause, ..self }
+    }
+
     /// Whether another node should get the visitors of an app that runs on all, whatever its health check says.
     pub fn impairs_requests(&self) -> bool {
         self.kind == ConditionKind::PacketLoss
             || self.kind == ConditionKind::PagesFail && self.symptom.is_some()
     }
 
-    /// The reason as a clause about the node. The app's reasons are the released texts, which have no subject.
+    /// The reason as a clause about the node. The app's reasons have no subject.
     pub fn clause(&self) -> String {
         let reason = &self.reason;
         match self.kind {
@@ -319,7 +335,7 @@ impl NodeCondition {
 }
 
 impl ConditionKind {
-    /// Whether the released verdict on an app with this condition is "not healthy". A deployment may end such a condition.
+    /// Whether an app with this condition is announced as not healthy. A deployment may end such a condition.
     pub fn makes_unhealthy(self) -> bool {
         matches!(
             self,

@@ -60,6 +60,9 @@ pub struct App {
     pub healthy: Option<bool>,
     pub since: String,
     pub reason: Option<String>,
+    /// Why requests for the app must wait, if they must.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<String>,
     pub latency_ms: Option<f64>,
 }
 

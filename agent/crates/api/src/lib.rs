@@ -64,10 +64,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use axum::Router;
+use basic_agent_control::health::LocalHealth;
 use basic_agent_observe::monitor::Monitor;
 use basic_balancer::Balancer;
 use basic_balancer::metrics::ProxyMetrics;
-use basic_balancer::probe::AppHealth;
 use basic_membership::Cluster;
 use basic_sql::Database;
 use basic_sync::net::Handle;
@@ -112,7 +112,7 @@ pub struct Parts {
     /// Where the proxy listens.
     pub proxy_address: SocketAddr,
     /// The result of the app's health probe.
-    pub app_health: tokio::sync::watch::Receiver<AppHealth>,
+    pub app_health: tokio::sync::watch::Receiver<LocalHealth>,
     /// The peer port's counters.
     pub peer_port: Arc<Statistics>,
     /// The event journal and hooks.

@@ -1,14 +1,14 @@
-//! The conditions of a node's app and of its checked services, and the released verdict that follows from them. No IO.
+//! The conditions of a node's app and of its checked services, and the verdict that follows from them. No IO.
 //!
 //! An app on every node is healthy only while it can serve, because other nodes take its requests meanwhile. An app
 //! on the writer is unhealthy only while it is failing, because that can move the writer. Its requests wait instead.
 
 use std::time::Instant;
 
-use basic_agent_api_types::app_reason;
 use basic_agent_api_types::autopilot::Phase;
-use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition, Symptom};
+use basic_agent_api_types::candidacy::{AppCause, ConditionKind, NodeCondition, Symptom};
 use basic_balancer::probe::AppState;
+use basic_membership::Hold;
 
 use crate::life_cycle::LifeCycle;
 use crate::probing::diagnosis::Blame;
@@ -25,16 +25,23 @@ pub(crate) struct Part<'a> {
 #[derive(Debug, PartialEq)]
 pub(crate) struct Verdict {
     pub(crate) state: AppState,
+    pub(crate) hold: Option<Hold>,
+    pub(crate) cause: Option<AppCause>,
     pub(crate) reason: Option<String>,
 }
 
 impl Part<'_> {
     fn condition(&self, kind: ConditionKind, cause: &str) -> NodeCondition {
-        let reason = match self.service {
-            Some(name) => app_reason::service(name, cause),
-            None => cause.to_owned(),
+        let condition = match self.service {
+            Some(name) => NodeCondition::new(kind, format!("its service {name} fails: {cause}"))
+                .with_cause(Some(AppCause::Service)),
+            None => NodeCondition::new(kind, cause).with_cause(
+                self.life
+                    .has_client_error()
+                    .then_some(AppCause::ClientError),
+            ),
         };
-        NodeCondition::new(kind, reason).with_symptom(self.life.trouble())
+        condition.with_symptom(self.life.trouble())
     }
 
     /// What speaks against this node as the writer.
@@ -70,10 +77,9 @@ impl Verdict {
             Withdrawn,
         };
         let find = |kinds: &[ConditionKind]| {
-            let found = conditions
+            conditions
                 .iter()
-                .find(|condition| kinds.contains(&condition.kind));
-            found.map(|condition| condition.reason.as_str())
+                .find(|condition| kinds.contains(&condition.kind))
         };
         let withdrawal = find(&[Updating, Withdrawn]);
         let failure = find(&[AppFailing, AppFailedHere, AppCannotStart]);
@@ -82,13 +88,38 @@ impl Verdict {
             None if withdrawal.or(find(&[AppUnchecked])).is_some() => AppState::Unknown,
             None => AppState::Healthy,
         };
-        let reason = match withdrawal.or(find(&[AppWaiting]).filter(|_| state != AppState::Unknown))
-        {
-            Some(delay) => Some(app_reason::waiting(failure.unwrap_or(delay))),
-            None => failure.map(str::to_owned),
-        };
-        Self { state, reason }
+        let delay = withdrawal.or(find(&[AppWaiting]).filter(|_| state != AppState::Unknown));
+        // A failure matters more than a delay. A restart that has met one is not expected to end soon.
+        let decisive = failure.or(delay);
+        let cause = decisive.and_then(|condition| condition.cause);
+        let hold = delay.map(|delay| match delay.kind {
+            _ if cause == Some(AppCause::Restart) => Hold::Restart,
+            Updating => Hold::Update,
+            Withdrawn => Hold::Withdrawal,
+            _ => Hold::Start,
+        });
+        Self {
+            state,
+            hold,
+            cause,
+            reason: decisive.map(|condition| condition.reason.clone()),
+        }
     }
+}
+
+// Upgrade from 0.2.0: that release recognizes the next two conditions by their reasons, so do not reword them.
+
+/// The condition of an app whose processes the agent is replacing. `kind` says whether its requests wait.
+pub(crate) fn restarting(kind: ConditionKind) -> NodeCondition {
+    NodeCondition::new(kind, "restarting").with_cause(Some(AppCause::Restart))
+}
+
+/// The condition of an app that a deployment is updating.
+pub(crate) fn updating(version: &str) -> NodeCondition {
+    NodeCondition::new(
+        ConditionKind::Updating,
+        format!("being updated to {version}"),
+    )
 }
 
 /// The condition of an app that is ready, while one of its services has yet to open its ports.
@@ -168,9 +199,9 @@ pub(crate) fn of_writer(
     let delay = parts
         .iter()
         .find_map(delay)
-        .or(is_restarting.then_some(app_reason::RESTARTING));
-    let mut conditions =
-        Vec::from_iter(delay.map(|delay| NodeCondition::new(ConditionKind::AppWaiting, delay)));
+        .map(|delay| NodeCondition::new(ConditionKind::AppWaiting, delay))
+        .or_else(|| is_restarting.then(|| restarting(ConditionKind::AppWaiting)));
+    let mut conditions = Vec::from_iter(delay);
     if parts.iter().any(|part| part.life.phase() == Phase::Unknown) {
         conditions.push(NodeCondition::unchecked());
     }
@@ -249,30 +280,60 @@ mod tests {
         service.fail(status(503), 1);
         let parts = parts(ready(now), service);
         let judge = |blame| Verdict::of(&super::of_writer(&parts, false, blame, now));
-        assert_eq!(
-            judge(Blame::Host),
-            verdict(AppState::Healthy, "not serving: starting")
-        );
+        assert_eq!(judge(Blame::Host), waiting(AppState::Healthy, "starting"));
         assert_eq!(judge(Blame::Everywhere), verdict(AppState::Healthy, ""));
     }
 
     fn verdict(state: AppState, reason: &str) -> Verdict {
         let reason = Some(reason.to_owned()).filter(|reason| !reason.is_empty());
-        Verdict { state, reason }
+        Verdict {
+            state,
+            hold: None,
+            cause: None,
+            reason,
+        }
+    }
+
+    fn waiting(state: AppState, reason: &str) -> Verdict {
+        Verdict {
+            hold: Some(Hold::Start),
+            ..verdict(state, reason)
+        }
+    }
+
+    #[test]
+    fn the_hold_follows_from_the_condition_whatever_its_reason_says() {
+        use ConditionKind::{AppFailing, AppWaiting, Withdrawn};
+        let hold = |condition| Verdict::of(&[condition]).hold;
+        assert_eq!(hold(updating("v2")), Some(Hold::Update));
+        assert_eq!(hold(restarting(AppWaiting)), Some(Hold::Restart));
+        assert_eq!(hold(restarting(Withdrawn)), Some(Hold::Restart));
+        let worded = |kind| NodeCondition::new(kind, "restarting");
+        assert_eq!(hold(worded(Withdrawn)), Some(Hold::Withdrawal));
+        assert_eq!(hold(worded(AppFailing)), None);
+    }
+
+    #[test]
+    fn only_a_status_from_400_to_499_is_a_client_error() {
+        let now = Instant::now();
+        let cause = |code| {
+            let mut app = ready(now);
+            app.fail(status(code), 1);
+            of_any_node(&parts(app, ready(now))).cause
+        };
+        assert_eq!(cause(404), Some(AppCause::ClientError));
+        assert_eq!(cause(503), None);
     }
 
     #[test]
     fn requests_wait_for_the_writers_app_until_it_has_responded_itself() {
         let now = Instant::now();
         let judge = |app: &LifeCycle| of_writer(&parts(app.clone(), ready(now)), false, now);
-        let standing_by = verdict(AppState::Healthy, "not serving: standing by");
+        let standing_by = waiting(AppState::Healthy, "standing by");
         assert_eq!(judge(&LifeCycle::stopped(true)), standing_by);
         let mut app = launched(true, now);
         app.fail(status(502), 1);
-        assert_eq!(
-            judge(&app),
-            verdict(AppState::Healthy, "not serving: starting")
-        );
+        assert_eq!(judge(&app), waiting(AppState::Healthy, "starting"));
         app.fail(status(500), 1);
         assert_eq!(judge(&app), verdict(AppState::Healthy, ""));
     }
@@ -283,7 +344,7 @@ mod tests {
         let mut app = ready(now);
         app.fail(status(500), 1);
         app.stop(now);
-        let expected = verdict(AppState::Unhealthy, "not serving: status 500");
+        let expected = waiting(AppState::Unhealthy, "status 500");
         assert_eq!(of_writer(&parts(app, ready(now)), false, now), expected);
         let mut parts = parts(LifeCycle::stopped(true), ready(now));
         parts[0].missing = Some("no unit".into());
@@ -298,7 +359,10 @@ mod tests {
         assert_eq!(judge(launched(true, now)).state, AppState::Unknown);
         let mut service = ready(now);
         service.fail(status(503), 1);
-        let expected = verdict(AppState::Unhealthy, "its service auth fails: status 503");
+        let expected = Verdict {
+            cause: Some(AppCause::Service),
+            ..verdict(AppState::Unhealthy, "its service auth fails: status 503")
+        };
         assert_eq!(judge(service.clone()), expected);
         assert_eq!(of_writer(&parts(ready(now), service), false, now), expected);
     }

@@ -78,6 +78,8 @@ pub(crate) struct Checks {
     /// Why the last one failed.
     pub(crate) error: Option<String>,
     symptom: Option<Symptom>,
+    /// `error` is about a status from 400 to 499.
+    is_client_error: bool,
     /// How many in a row have found the front page diverted.
     diversions: u32,
     /// The process itself responds, and not only a web server in front, although the last check has not passed.
@@ -209,6 +211,11 @@ impl LifeCycle {
         }
     }
 
+    /// Whether [`Self::cause`] is a health check that got a status from 400 to 499.
+    pub(crate) fn has_client_error(&self) -> bool {
+        self.exit.is_none() && self.checks.is_client_error
+    }
+
     /// Why it was failing when it was stopped, if that was recently.
     pub(crate) fn recent_failure(&self, now: Instant) -> Option<&Failure> {
         self.stopped_failing
@@ -328,6 +335,7 @@ impl LifeCycle {
         self.checks = Checks {
             error: error.filter(|_| self.stage == Stage::Failing),
             symptom: self.checks.symptom.filter(|_| self.stage == Stage::Failing),
+            is_client_error: self.checks.is_client_error && self.stage == Stage::Failing,
             ..Checks::default()
         };
     }
@@ -390,6 +398,7 @@ impl LifeCycle {
             failed: self.checks.failed.saturating_add(1),
             error: Some(check.message),
             symptom: Some(check.symptom),
+            is_client_error: check.is_client_error,
             diversions: if is_diverted {
                 self.checks.diversions.saturating_add(1)
             } else {

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use basic_agent_api_types::app_reason::{AppReason, Cause};
 use basic_agent_api_types::autopilot::Phase;
 use basic_agent_control::rpc::Rpc;
 use basic_agent_mirror::node::{Mirror, Tenure};
 use basic_directories::Directories;
-use basic_membership::{Cluster, Member, MemberState};
+use basic_membership::{Cluster, Hold, Member, MemberState};
 use basic_os::pace;
 use basic_primary::Primary;
 use basic_writer::{Clearance, Lease, Quorum, Version, Voter};
@@ -377,12 +376,10 @@ impl Placement {
         }
         let mut members = self.cluster.watch();
         let ended = members.wait_for(|members| {
-            let others = members
+            members
                 .iter()
-                .filter(|member| member.live && !member.is_self);
-            let mut reasons = others
-                .filter_map(|member| AppReason::waiting(member.metadata.app.reason.as_deref()));
-            reasons.all(|reason| reason.cause != Cause::Update)
+                .filter(|member| member.live && !member.is_self)
+                .all(|member| member.metadata.app.hold != Some(Hold::Update))
         });
         // A node whose script keeps failing stays in that state.
         let _ = tokio::time::timeout(context.start_timeout(), ended).await;

@@ -9,18 +9,17 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 use std::{env, fmt, io};
 
-use basic_agent_api_types::app_reason::AppReason;
-use basic_agent_api_types::app_reason::RESTARTING;
 use basic_agent_api_types::autopilot::{AppProcess, Phase, ProcessState, ServiceProcess};
 use basic_agent_api_types::candidacy::ConditionKind;
 use basic_agent_api_types::candidacy::NodeCondition;
 use basic_agent_api_types::exact::Finding;
 use basic_agent_config::{Config, RunOn};
 use basic_agent_control::conditions::{Conditions, Observer};
+use basic_agent_control::health::LocalHealth;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_balancer::Target;
-use basic_balancer::probe::{AppHealth, AppState};
+use basic_balancer::probe::AppState;
 use basic_os::pace;
 use basic_os::unit::{self, Unit};
 use basic_primary::Primary;
@@ -69,7 +68,7 @@ pub struct Supervisor {
     containers: Vec<Arc<Service>>,
     /// This node runs the writer's services now.
     pub(crate) is_placed: watch::Sender<bool>,
-    health: watch::Sender<AppHealth>,
+    health: watch::Sender<LocalHealth>,
     /// How many restarts make requests wait.
     restarts: AtomicUsize,
     /// The report of a shared symptom that another node has yet to act on.
@@ -151,13 +150,7 @@ impl Supervisor {
                 .collect(),
             tasks: watch::Sender::new(services),
             is_placed: watch::Sender::new(false),
-            health: watch::Sender::new(AppHealth {
-                state: AppState::Unknown,
-                since: SystemTime::now(),
-                consecutive_failures: 0,
-                last_error: None,
-                latency: None,
-            }),
+            health: watch::Sender::new(LocalHealth::new(AppState::Unknown, SystemTime::now())),
             shared_symptom: parking_lot::Mutex::default(),
             restarts: AtomicUsize::new(0),
             started: CancellationToken::new(),
@@ -236,7 +229,7 @@ impl Supervisor {
     }
 
     /// The health of the app and its services together. Only a new verdict notifies.
-    pub fn health(&self) -> watch::Receiver<AppHealth> {
+    pub fn health(&self) -> watch::Receiver<LocalHealth> {
         self.health.subscribe()
     }
 
@@ -258,8 +251,7 @@ impl Supervisor {
         let has_started = life.starting_since().is_some() && life.checks.has_responded;
         let is_restarting =
             self.restarts.load(SeqCst) > 0 && !self.context.is_app_on_writer() && !has_started;
-        let restart =
-            is_restarting.then(|| NodeCondition::new(ConditionKind::Withdrawn, RESTARTING));
+        let restart = is_restarting.then(|| health::restarting(ConditionKind::Withdrawn));
         self.context.withdrawal.borrow().clone().or(restart)
     }
 
@@ -452,20 +444,28 @@ impl Supervisor {
         conditions.extend(self.app().page_condition());
         let others = || self.context.others();
         health::repeat_shared_symptom(&mut conditions, &mut self.shared_symptom.lock(), others);
-        let Verdict { state, reason } = Verdict::of(&conditions);
+        let Verdict {
+            state,
+            hold,
+            cause,
+            reason,
+        } = Verdict::of(&conditions);
         if let Some(parts) = self.context.cluster.get() {
             parts.conditions.report(Observer::App, conditions);
         }
         let checks = &parts[0].life.checks;
         self.health.send_if_modified(|health| {
-            let awaited = AppReason::waiting(health.last_error.as_deref());
-            let is_new = health.state != state || awaited != AppReason::waiting(reason.as_deref());
+            let is_new = health.state != state
+                || health.hold != hold
+                || hold.is_some() && health.reason != reason;
             if health.state != state {
-                info!(app = %self.context.app, ?state, error = reason.as_deref(), "app health changed");
+                info!(app = %self.context.app, ?state, ?hold, error = reason.as_deref(), "app health changed");
                 health.since = SystemTime::now();
             }
             health.state = state;
-            health.last_error = reason;
+            health.hold = hold;
+            health.cause = cause;
+            health.reason = reason;
             health.consecutive_failures = checks.failed;
             health.latency = checks.latency;
             is_new

@@ -149,7 +149,7 @@ impl Conditions {
                 .any(|condition| condition.kind.makes_unhealthy())
         };
         if !knows_app {
-            conditions.extend(candidacy::of_released(&member.metadata.app));
+            conditions.extend(candidacy::of_app(&member.metadata.app));
         }
         conditions
     }

@@ -5,6 +5,7 @@
 //! - `owner`: rendezvous hashing, which picks the node that runs a cluster-wide job.
 //! - `rpc`: calls between agents, for state that is not replicated.
 //! - `conditions`: what each part of each node's agent has observed, from which the node's candidacy follows.
+//! - `health`: the verdict on this node's app, which follows from its conditions.
 //!
 //! Features built on it:
 //! - `operations`: operator decisions about nodes, and the audit log.
@@ -25,6 +26,7 @@ pub mod access;
 pub mod clock;
 pub mod conditions;
 pub mod generation;
+pub mod health;
 pub mod instrumentation;
 pub mod keys;
 pub mod maintenance;

@@ -9,6 +9,7 @@ use basic_agent_api_types::exact;
 use basic_agent_api_types::finding::Finding;
 use basic_agent_config::Config;
 use basic_agent_control::clock::ClockGuard;
+use basic_agent_control::health::LocalHealth;
 use basic_agent_control::instrumentation::Monitored;
 use basic_agent_control::operations::{ConflictLatch, Strategies};
 use basic_agent_control::records::Records;
@@ -18,7 +19,6 @@ use basic_agent_delivery::sync_tasks::SyncTasks;
 use basic_agent_peer::Statistics;
 use basic_balancer::Balancer;
 use basic_balancer::metrics::ProxyMetrics;
-use basic_balancer::probe::AppHealth;
 use basic_membership::Cluster;
 use basic_sql::Database;
 use basic_sync::net::Handle;
@@ -40,7 +40,7 @@ pub struct Sources {
     pub balancer: Balancer,
     pub proxy: Arc<ProxyMetrics>,
     pub proxy_address: SocketAddr,
-    pub app_health: watch::Receiver<AppHealth>,
+    pub app_health: watch::Receiver<LocalHealth>,
     pub peer_port: Arc<Statistics>,
     pub events: Events,
     pub records: Records,

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::app_reason::{self, AppReason};
 use basic_agent_api_types::candidacy::ConditionKind;
 pub use basic_agent_api_types::millis;
 use basic_agent_control::conditions::Conditions;
-use basic_balancer::probe::AppHealth;
-use basic_membership::{AnnouncedState, Cluster, Member};
+use basic_agent_control::health::LocalHealth;
+use basic_membership::metadata::describe_app;
+use basic_membership::{AnnouncedState, Cluster, Hold, Member};
 use basic_os::pace;
 use basic_sync::net::Handle;
 use tokio::sync::watch;
@@ -19,16 +19,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Announces the health of the app as it changes.
-pub async fn announce(cluster: Cluster, mut health: watch::Receiver<AppHealth>) {
+pub async fn announce(cluster: Cluster, mut health: watch::Receiver<LocalHealth>) {
     loop {
         let found = health.borrow_and_update().clone();
-        let reason = (found.last_error.as_deref())
-            .filter(|it| !found.is_healthy() || AppReason::parse(it).is_waiting);
         let since_ms = millis(found.since);
         let announced = cluster.set_metadata(|metadata| {
             metadata
                 .app
-                .set_health(found.is_healthy(), since_ms, reason);
+                .set_health(found.is_healthy(), since_ms, found.reason.as_deref());
+            metadata.app.hold = found.hold;
         });
         if let Err(error) = announced.await {
             warn!(%error, "the health of the app could not be announced");
@@ -42,7 +41,7 @@ pub async fn announce(cluster: Cluster, mut health: watch::Receiver<AppHealth>) 
         loop {
             match pace::until_tick(interval, health.changed()).await {
                 Ok(Err(_)) => std::future::pending().await,
-                Err(_) if health.borrow().last_error == found.last_error => {}
+                Err(_) if health.borrow().reason == found.reason => {}
                 _ => break,
             }
         }
@@ -65,16 +64,19 @@ pub fn delay(cluster: &Cluster, node: &str) -> Option<String> {
             AnnouncedState::Draining | AnnouncedState::Leaving
         )
     };
-    match &writer.metadata.app.reason {
-        Some(reason) if AppReason::parse(reason).is_waiting => {
-            Some(format!("the app on {node} is {reason}"))
-        }
-        // A proxy that is stopping too finishes its requests while it can.
-        _ if is_stopping(writer) && !members.iter().any(|it| it.is_self && is_stopping(it)) => {
-            Some(format!("the agent on {node} is stopping"))
-        }
-        _ => None,
+    let app = &writer.metadata.app;
+    if let Some(hold) = app.hold {
+        return Some(describe_delay(
+            node,
+            hold,
+            app.reason.as_deref().unwrap_or_default(),
+        ));
     }
+    // A proxy that is stopping too finishes its requests while it can.
+    let stops_too = members
+        .iter()
+        .any(|member| member.is_self && is_stopping(member));
+    (is_stopping(writer) && !stops_too).then(|| format!("the agent on {node} is stopping"))
 }
 
 /// Like [`delay`], and also if only the peer connection to `node` works, and not gossip.
@@ -88,8 +90,11 @@ pub(crate) fn reported_delay(conditions: &Conditions, node: &str) -> Option<Stri
     let wait = reported
         .iter()
         .find(|condition| condition.kind == ConditionKind::AppWaiting)?;
-    let reason = app_reason::waiting(&wait.reason);
-    Some(format!("the app on {node} is {reason}"))
+    Some(describe_delay(node, Hold::Start, &wait.reason))
+}
+
+fn describe_delay(node: &str, hold: Hold, reason: &str) -> String {
+    format!("the app on {node} is {}", describe_app(Some(hold), reason))
 }
 
 /// Waits, for a few probes at most, until the app is announced as healthy.

@@ -11,11 +11,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::app_reason::AppReason;
-use basic_agent_api_types::app_reason::Cause;
 use basic_agent_config::RunOn;
 use basic_balancer::{Admission, Balancer, Endpoint, EndpointId, Refusal};
-use basic_membership::{AnnouncedState, Cluster, Member, MemberState, Members};
+use basic_membership::{AnnouncedState, Cluster, Hold, Member, MemberState, Members};
 use basic_sql::Database;
 use basic_sync::model::PeerId;
 use basic_sync::net::{Handle, Peer};
@@ -216,14 +214,12 @@ fn admission(member: &Member) -> Option<Admission> {
 
 /// Whether this node expects an app on every node, and `member` stands by without one.
 fn runs_no_app(member: &Member, run_on: Option<RunOn>) -> bool {
-    run_on == Some(RunOn::All)
-        && AppReason::waiting(member.metadata.app.reason.as_deref()).is_some()
+    run_on == Some(RunOn::All) && member.metadata.app.hold.is_some()
 }
 
 /// Whether the member will take requests again when a planned restart of its app has ended.
 fn is_restarting(member: &Member) -> bool {
-    let reason = AppReason::waiting(member.metadata.app.reason.as_deref());
-    member.live && reason.is_some_and(|reason| reason.cause == Cause::Restart)
+    member.live && member.metadata.app.hold == Some(Hold::Restart)
 }
 
 /// The admission of a member that announces itself as active and that no operator has taken out.

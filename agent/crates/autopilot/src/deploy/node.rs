@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::app_reason::{self, AppReason};
 use basic_agent_api_types::autopilot::ProcessState;
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_api_types::deploy::{Deployment, DeploymentState};
@@ -379,10 +378,7 @@ impl Deployments {
 
     async fn leave_rotation(&self, deployment: &Deployment) {
         let apps = &self.parts.apps;
-        let updating = NodeCondition::new(
-            ConditionKind::Updating,
-            app_reason::update(&deployment.version),
-        );
+        let updating = crate::health::updating(&deployment.version);
         apps.supervisor().withdraw(Some(updating));
         if self.is_app_on_writer() {
             // The writer hands over by itself now. A standby must not be chosen before the others know.
@@ -399,7 +395,7 @@ impl Deployments {
 
     fn is_announced_as_withdrawn(&self) -> bool {
         let app = self.parts.cluster.metadata().app;
-        !app.healthy && AppReason::waiting(app.reason.as_deref()).is_some()
+        !app.healthy && app.hold.is_some()
     }
 
     async fn install(&self, deployment: &Deployment) -> Result<(), String> {

@@ -25,7 +25,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use basic_agent_api_types::app_reason::AppReason;
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_config::PublicConfig;
 use basic_agent_config::{ForwardedPort, Settings, StoreSettings};
@@ -323,9 +322,9 @@ impl Forwarder {
         let found = self.ports.iter().find(|(it, _)| it.port == port);
         let (port, service) = found.ok_or_else(|| refusal("no setting names that port"))?;
         let supervisor = &self.parts.supervisor;
-        let health = supervisor.health().borrow().last_error.clone();
+        let hold = supervisor.health().borrow().hold;
         // A web server would accept the connection while the app behind it starts.
-        let must_wait = service.is_on_writer() && AppReason::waiting(health.as_deref()).is_some();
+        let must_wait = service.is_on_writer() && hold.is_some();
         if !service.is_up() || must_wait {
             return Err(refusal("its service is not up"));
         }

@@ -8,13 +8,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::app_reason::AppReason;
 use basic_agent_api_types::autopilot::Phase;
 use basic_agent_api_types::candidacy::NodeCondition;
 use basic_agent_config::WITNESS_LABEL;
+use basic_agent_control::health::LocalHealth;
 use basic_agent_control::os::addresses;
 use basic_agent_inspect::site::rules::{self, LISTENER_PORT};
-use basic_balancer::probe::{AppHealth, AppState};
+use basic_balancer::probe::AppState;
 use basic_membership::{AnnouncedState, Member, MemberState};
 use basic_os::unit;
 use futures_util::future::{OptionFuture, join_all};
@@ -204,10 +204,10 @@ impl Forwarder {
         }
     }
 
-    fn takes_visitors(&self, health: &AppHealth) -> bool {
+    fn takes_visitors(&self, health: &LocalHealth) -> bool {
         self.parts.supervisor.is_started()
             && health.state != AppState::Unknown
-            && AppReason::waiting(health.last_error.as_deref()).is_none()
+            && health.hold.is_none()
     }
 
     /// Whether neither another node nor a service that is starting here would accept a connection to this port.
@@ -228,7 +228,7 @@ impl Forwarder {
     async fn drain_when_unfit(&self) {
         let supervisor = &self.parts.supervisor;
         let mut health = supervisor.health();
-        let is_fit = |health: &AppHealth| {
+        let is_fit = |health: &LocalHealth| {
             self.takes_visitors(health)
                 && (health.is_healthy() || supervisor.context.is_app_on_writer())
         };

@@ -27,6 +27,8 @@ pub(crate) struct Fault {
     pub(crate) message: String,
     /// The app itself responds, and not only a web server in front of it. Visitors then need not wait for its start.
     pub(crate) is_own: bool,
+    /// The response has a status from 400 to 499.
+    pub(crate) is_client_error: bool,
 }
 
 /// Makes requests as one returning visitor, so that an app does not open a session for each.
@@ -41,6 +43,7 @@ impl Fault {
             symptom,
             message: message.to_string(),
             is_own: false,
+            is_client_error: false,
         }
     }
 
@@ -60,6 +63,7 @@ impl Fault {
         let is_deliberate = is_json || head.headers().contains_key(http::header::RETRY_AFTER);
         Self {
             is_own: symptom == Symptom::Error || symptom == Symptom::Unavailable && is_deliberate,
+            is_client_error: head.status().is_client_error(),
             ..Self::new(symptom, FailedCheck::rejected(head.status()))
         }
     }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::app_reason::AppReason;
 use basic_agent_api_types::autopilot::Phase;
 use basic_agent_config::WITNESS_LABEL;
 use basic_membership::Member;
@@ -224,7 +223,7 @@ impl Rollouts {
             Err(error) if error.kind() != ErrorKind::Unsupported => Presence::Returning,
             // An earlier release only announces its app's health.
             Err(_) if app.healthy => Presence::Serving,
-            Err(_) if AppReason::waiting(app.reason.as_deref()).is_some() => Presence::Returning,
+            Err(_) if app.hold.is_some() => Presence::Returning,
             Err(_) => Presence::Absent,
         };
         if reported == Presence::Serving {
@@ -242,7 +241,7 @@ impl Rollouts {
         }
         // While `run_on` is being changed, a node that has the new value stands by, and no wait would make it serve.
         let app = &member.metadata.app;
-        let stands_by = app.healthy && AppReason::waiting(app.reason.as_deref()).is_some();
+        let stands_by = app.healthy && app.hold.is_some();
         if stands_by || member.weight() == 0 || member.directive.drain || member.directive.failed {
             return Presence::Absent;
         }

@@ -202,7 +202,8 @@ impl Service {
             let mut fault = Fault::rejected(head);
             // Traefik responds so until it has found the container behind it, and visitors must wait for that.
             if head.status() == 404 && self.is_front() {
-                fault = Fault::new(Symptom::Down, fault.message);
+                fault.symptom = Symptom::Down;
+                fault.is_own = false;
             }
             return Err(fault);
         }

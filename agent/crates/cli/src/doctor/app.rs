@@ -68,7 +68,11 @@ async fn stopped_by_agent(subject: &Subject) -> Option<Check> {
         return is_down.then(|| Check::ok(NAME, "not running: the agent launches it"));
     }
     let app = &subject.own_agent()?.status.app;
-    let reason = AppReason::waiting(app.reason.as_deref())?.text;
+    let reason = app.waiting.as_deref().or_else(|| {
+        // Upgrade from 0.2.0: the status of that release has only the sentence.
+        let parsed = AppReason::parse(app.reason.as_deref()?);
+        parsed.is_waiting.then_some(parsed.text)
+    })?;
     Some(match app.healthy {
         Some(true) => Check::ok(
             NAME,

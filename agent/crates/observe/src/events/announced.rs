@@ -83,7 +83,7 @@ impl Known {
             if before == Some(false) {
                 return None;
             }
-            let reason = app.reason.as_deref().map(text).unwrap_or_default();
+            let reason = app.description().as_deref().map(text).unwrap_or_default();
             let mut fact = Fact::new(
                 now,
                 Kind::AppUnhealthy,

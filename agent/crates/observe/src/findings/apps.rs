@@ -2,10 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::app_reason::{AppReason, Cause};
+use basic_agent_api_types::candidacy::AppCause;
 use basic_balancer::probe::AppState;
 use basic_balancer::{Admission, EndpointSnapshot, Target};
-use basic_membership::{Member, MemberState};
+use basic_membership::{Hold, Member, MemberState};
 
 use super::{Facts, Finding, Kind, heard, status_command};
 
@@ -32,10 +32,7 @@ pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
 pub(crate) fn excuse_updates(findings: &mut Vec<Finding>, members: &[Member]) {
     let is = |finding: &Finding, kind: Kind| finding.kind == kind.to_string();
     if findings.iter().any(|it| is(it, Kind::DeploymentRunning)) {
-        let is_updated = |member: &&Member| {
-            AppReason::waiting(member.metadata.app.reason.as_deref())
-                .is_some_and(|it| it.cause == Cause::Update)
-        };
+        let is_updated = |member: &&Member| member.metadata.app.hold == Some(Hold::Update);
         let updated = Vec::from_iter(members.iter().filter(is_updated).map(|it| it.id.as_str()));
         let is_excused = |finding: &Finding| {
             finding
@@ -63,15 +60,17 @@ fn own(facts: &Facts<'_>) -> Option<Finding> {
         app.url.at(app.health.as_str()),
         app.url.curl(app.health.as_str()),
     );
-    let error = facts.health.last_error.as_deref();
-    let error = error.unwrap_or("it does not respond");
+    let error = facts.health.description();
+    let error = error.as_deref().unwrap_or("it does not respond");
     // The supervisor describes what it launches, with the last output.
-    let cause = AppReason::parse(error).cause;
-    let is_supervised = !facts.config.launch.command.words().is_empty() || cause == Cause::Service;
-    if is_supervised && cause != Cause::ClientError {
+    let cause = facts.health.cause;
+    let is_mistaken = cause == Some(AppCause::ClientError) && facts.health.hold.is_none();
+    let is_supervised =
+        !facts.config.launch.command.words().is_empty() || cause == Some(AppCause::Service);
+    if is_supervised && !is_mistaken {
         return None;
     }
-    let finding = if cause == Cause::ClientError {
+    let finding = if is_mistaken {
         Finding::error(
             Kind::AppMistaken,
             format!("the server at {url} does not recognise that path: it may not be the app"),
@@ -105,10 +104,10 @@ fn own(facts: &Facts<'_>) -> Option<Finding> {
 fn consequence(facts: &Facts<'_>, usual: &'static str) -> &'static str {
     // A standby is healthy, but runs no app.
     let stands_by = |id: &str| {
-        facts.members.iter().any(|member| {
-            member.id.as_str() == id
-                && AppReason::waiting(member.metadata.app.reason.as_deref()).is_some()
-        })
+        facts
+            .members
+            .iter()
+            .any(|member| member.id.as_str() == id && member.metadata.app.hold.is_some())
     };
     let mut endpoints = facts
         .endpoints
@@ -128,7 +127,7 @@ fn unhealthy_elsewhere(facts: &Facts<'_>, member: &Member) -> Option<Finding> {
     if !counts {
         return None;
     }
-    let reason = app.reason.clone();
+    let reason = app.description();
     let finding = Finding::warning(
         Kind::AppUnhealthy,
         format!(
@@ -242,7 +241,7 @@ mod tests {
         let mut fixture = Fixture::healthy();
         fixture.health.state = AppState::Unhealthy;
         fixture.health.consecutive_failures = 4;
-        fixture.health.last_error = Some(error.to_owned());
+        fixture.health.reason = Some(error.to_owned());
         fixture
     }
 
@@ -255,7 +254,9 @@ mod tests {
         );
         let unwell = own_app("answered with status 503 Service Unavailable");
         unwell.only(Kind::AppUnhealthy);
-        let mistaken = own_app("answered with status 404 Not Found").only(Kind::AppMistaken);
+        let mut mistaken = own_app("answered with status 404 Not Found");
+        mistaken.health.cause = Some(AppCause::ClientError);
+        let mistaken = mistaken.only(Kind::AppMistaken);
         assert!(mistaken.next.contains("basic-agent doctor"), "{mistaken:?}");
     }
 

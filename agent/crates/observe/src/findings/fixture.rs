@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use basic_balancer::probe::{AppHealth, AppState};
+use basic_agent_control::health::LocalHealth;
+use basic_balancer::probe::AppState;
 use basic_balancer::{Admission, Endpoint, EndpointId, EndpointSnapshot, Target};
 use basic_membership::{
     AnnouncedState, ClockOffset, Diagnostics, Directive, Incarnation, Member, MemberState,
@@ -33,7 +34,7 @@ pub(super) struct Fixture {
     pub(super) members: Vec<Member>,
     pub(super) known: Vec<RosterEntry>,
     pub(super) servers: Vec<Server>,
-    pub(super) health: AppHealth,
+    pub(super) health: LocalHealth,
     pub(super) peers: Vec<PeerStatus>,
     pub(super) links: Vec<LinkStatus>,
     pub(super) endpoints: Vec<EndpointSnapshot>,
@@ -66,13 +67,7 @@ impl Fixture {
             members: names.iter().map(|name| member(name)).collect(),
             known: Vec::new(),
             servers: Vec::new(),
-            health: AppHealth {
-                state: AppState::Healthy,
-                since: now(),
-                consecutive_failures: 0,
-                last_error: None,
-                latency: None,
-            },
+            health: LocalHealth::new(AppState::Healthy, now()),
             peers: Vec::new(),
             links: Vec::new(),
             endpoints: names.iter().map(|name| endpoint(name)).collect(),

@@ -28,8 +28,8 @@ use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::finding::Severity;
+use basic_agent_control::health::LocalHealth;
 use basic_balancer::EndpointSnapshot;
-use basic_balancer::probe::AppHealth;
 use basic_membership::{AnnouncedState, Diagnostics, Member, NodeId, RosterEntry};
 use basic_sync::model::VersionVector;
 use basic_sync::net::{Corruption, DiskStatus, LinkStatus};
@@ -64,7 +64,7 @@ pub(super) struct Facts<'a> {
     pub(super) known: &'a [RosterEntry],
     /// The servers without an agent.
     pub(super) servers: &'a [Server],
-    pub(super) health: &'a AppHealth,
+    pub(super) health: &'a LocalHealth,
     pub(super) peers: &'a [PeerStatus],
     /// This node's version vector.
     pub(super) vector: &'a VersionVector,

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use basic_balancer::probe::{AppHealth, AppState};
+use basic_agent_control::health::LocalHealth;
+use basic_balancer::probe::AppState;
 use basic_membership::{AnnouncedState, Member, MemberState, Members};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue};
@@ -22,7 +23,7 @@ pub(super) struct Node {
     members: Arc<Members>,
     /// The state of each server without an agent.
     servers: Vec<MemberState>,
-    app: AppHealth,
+    app: LocalHealth,
     writes_refused: bool,
     identity_conflict: bool,
 }
@@ -111,7 +112,7 @@ impl Collector for Node {
     }
 }
 
-fn app(encoder: &mut Encoder<'_>, app: &AppHealth) -> fmt::Result {
+fn app(encoder: &mut Encoder<'_>, app: &LocalHealth) -> fmt::Result {
     encoder.gauge_if_known(
         "app_healthy",
         "Whether the local app passes its health checks; absent before the first check.",

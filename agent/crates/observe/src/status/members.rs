@@ -59,7 +59,7 @@ fn node(member: &basic_membership::Member, endpoints: &[EndpointSnapshot]) -> Me
         app: MemberApp {
             healthy: Some(metadata.app.healthy),
             since: Some(rfc3339_of_ms(metadata.app.since_ms)),
-            reason: metadata.app.reason.clone(),
+            reason: metadata.app.description(),
             ..MemberApp::default()
         },
         last_heartbeat_ms: last_ms,

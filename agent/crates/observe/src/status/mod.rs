@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 
-use basic_agent_api_types::app_reason::AppReason;
 use basic_agent_api_types::candidacy::{self, ConditionKind, Duty, NodeCondition};
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::exact::Finding;
@@ -193,8 +192,8 @@ impl Monitor {
                 _ => Some(health.is_healthy()),
             },
             since: rfc3339(health.since),
-            reason: (health.last_error.clone())
-                .filter(|it| !health.is_healthy() || AppReason::parse(it).is_waiting),
+            reason: health.description(),
+            waiting: health.hold.and(health.reason.clone()),
             latency_ms: health.latency.map(|latency| latency.as_secs_f64() * 1e3),
         };
         let lacks_app = config.node.is_witness() || config.node.is_dormant();

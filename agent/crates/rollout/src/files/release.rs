@@ -6,7 +6,6 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::app_reason::{AppReason, Cause};
 use basic_agent_api_types::autopilot::{ServiceKind, ServiceProcess};
 use basic_agent_api_types::condition::{Condition, Observer, SERVICES_METHOD};
 use basic_agent_api_types::files::{Audience, FileVersion, ReleaseAction, ReleaseState};
@@ -14,6 +13,7 @@ use basic_agent_control::operations::Actor;
 use basic_agent_control::owner;
 use basic_agent_control::records::{Batch, RecordError};
 use basic_balancer::Balancer;
+use basic_membership::Hold;
 use tracing::warn;
 
 use super::{CALL_TIMEOUT, FileError, FileId, Files};
@@ -124,8 +124,7 @@ impl Files {
     async fn condition(&self, node: &str, watch: &mut Watch) -> Option<Condition> {
         let members = self.0.cluster.members();
         let member = members.iter().find(|it| it.id.as_str() == node)?;
-        let reason = AppReason::waiting(member.metadata.app.reason.as_deref());
-        if reason.is_some_and(|it| it.cause == Cause::Update) {
+        if member.metadata.app.hold == Some(Hold::Update) {
             // A deployment judges what it changes.
             watch.observers.remove(node);
             return Some(Condition::Stopped);
