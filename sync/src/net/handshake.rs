@@ -22,8 +22,20 @@ type Versions = RangeInclusive<u16>;
 
 /// The versions that this build speaks.
 pub(super) const SUPPORTED: Versions = PROTOCOL_MIN..=PROTOCOL;
-/// The prefix of the error message for a failed negotiation.
-pub(super) const INCOMPATIBLE: &str = "no common replication protocol version";
+
+/// The inner error of a failed negotiation.
+#[derive(Debug, thiserror::Error)]
+#[error("no common replication protocol version: {detail}")]
+struct Incompatible {
+    detail: String,
+}
+
+/// Whether a handshake has failed because the two nodes share no protocol version.
+pub(super) fn is_incompatible(error: &io::Error) -> bool {
+    error
+        .get_ref()
+        .is_some_and(|inner| inner.is::<Incompatible>())
+}
 
 /// Opens a connection with the newest version that both nodes support.
 pub(super) async fn connect(
@@ -97,10 +109,7 @@ fn incompatible(theirs: &Hello, proposed: u16, versions: &Versions) -> io::Error
         true => format!("{node} needs at least {protocol}, this node speaks at most {proposed}"),
         false => format!("{node} speaks at most {protocol}, this node needs at least {oldest}"),
     };
-    io::Error::new(
-        io::ErrorKind::Unsupported,
-        format!("{INCOMPATIBLE}: {detail}"),
-    )
+    io::Error::new(io::ErrorKind::Unsupported, Incompatible { detail })
 }
 
 #[cfg(test)]
@@ -177,7 +186,11 @@ mod tests {
             ),
         ] {
             let error = connections_needed(client, server).await.unwrap_err();
-            assert_eq!(error.to_string(), format!("{INCOMPATIBLE}: {detail}"));
+            assert!(is_incompatible(&error));
+            assert_eq!(
+                error.to_string(),
+                format!("no common replication protocol version: {detail}")
+            );
         }
     }
 }

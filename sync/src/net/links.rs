@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::driver::Command;
-use super::handshake::{self, INCOMPATIBLE, SUPPORTED};
+use super::handshake::{self, SUPPORTED};
 use super::incoming::Greeting;
 use super::ring::{Next, Reader, Ring};
 use super::{Connector, Stream};
@@ -68,6 +68,8 @@ pub struct LinkStatus {
     pub since: SystemTime,
     /// Why the last attempt failed, if it did.
     pub last_error: Option<String>,
+    /// The last attempt failed because the two nodes share no protocol version.
+    pub is_incompatible: bool,
     /// Frames dropped because the peer was too slow. It recovers their contents with a pull.
     pub frames_lost: u64,
     /// The data queued for the peer.
@@ -77,8 +79,7 @@ pub struct LinkStatus {
 impl LinkStatus {
     /// The last error, if it is that the two nodes share no protocol version.
     pub fn incompatibility(&self) -> Option<&str> {
-        let error = self.last_error.as_deref();
-        error.filter(|error| error.starts_with(INCOMPATIBLE))
+        self.last_error.as_deref().filter(|_| self.is_incompatible)
     }
 }
 
@@ -228,6 +229,7 @@ impl PeerConnection {
             up: false,
             since: SystemTime::now(),
             last_error: None,
+            is_incompatible: false,
             frames_lost: 0,
             queued: Queued::default(),
         }));
@@ -337,6 +339,7 @@ impl LaneTask {
             status.up = true;
             status.since = SystemTime::now();
             status.last_error = None;
+            status.is_incompatible = false;
         }
         info!(peer = %self.peer.id, address = %self.peer.address, "replication link is up");
         if self
@@ -487,6 +490,7 @@ impl LaneTask {
             info!(peer = %self.peer.id, address = %self.peer.address, error = %text, "replication link is down");
         }
         status.last_error = Some(text);
+        status.is_incompatible = handshake::is_incompatible(error);
     }
 }
 

@@ -416,6 +416,7 @@ mod tests {
             up: false,
             since: now() - Duration::from_secs(6),
             last_error: Some("no answer".to_owned()),
+            is_incompatible: false,
             frames_lost: 0,
             queued: Default::default(),
         }];

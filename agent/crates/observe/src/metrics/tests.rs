@@ -135,6 +135,7 @@ fn unknown_values_of_a_peer_are_omitted() {
         up: false,
         since: SystemTime::now(),
         last_error: Some("connection refused".to_owned()),
+        is_incompatible: false,
         frames_lost: 3,
         queued: Queued::default(),
     };

@@ -30,11 +30,10 @@ pub(super) fn check(text: &[u8], depth: u8) -> Result<(), serde_json::Error> {
     reader.end()
 }
 
-/// Whether [`check`] rejected a text for its nesting depth. `serde_json` identifies its own
-/// recursion limit only in the error message.
+/// Whether [`check`] rejected a text for its nesting depth. That is the only data error, because [`Sound`] accepts
+/// every value. `serde_json` identifies its own recursion limit only in the error message.
 pub(super) fn is_too_deep(error: &serde_json::Error) -> bool {
-    let text = error.to_string();
-    text.starts_with("recursion limit exceeded") || text.starts_with(TOO_DEEP)
+    error.is_data() || error.to_string().starts_with("recursion limit exceeded")
 }
 
 /// A visitor that validates a value and discards it.
