@@ -347,7 +347,7 @@ export const messages = {
   "The agent did not respond.": "Agent 没有响应。",
   "The agent knows only the versions that it has deployed": "Agent 只知道由它部署的版本",
   "The agent launches neither the app nor a service": "应用和服务均不由 Agent 启动",
-  "The agent of {0} did not respond, or is an older version.": "{0} 的 Agent 没有响应，或者版本较旧。",
+  "The agent of {0} did not respond.": "{0} 的 Agent 没有响应。",
   "The agent of {0} is down, so its host reports nothing.": "{0} 的 Agent 已停止，无法获取主机信息。",
   "The agent serves no HTTPS on {0}": "Agent 未在 {0} 上提供 HTTPS",
   "The backup was interrupted, and nothing was saved.": "备份中断，未保存任何文件。",

@@ -18,7 +18,7 @@ use crate::program::Program;
 use crate::timer::Timer;
 use crate::unit;
 
-/// A process that does not handle it ignores it, so it cannot harm an older agent.
+/// A process that does not handle it ignores it, so it cannot harm an agent that is just starting.
 const SIGNAL: &str = "SIGURG";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest delay of a shutdown by an agent that hangs.

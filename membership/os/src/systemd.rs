@@ -25,8 +25,7 @@ pub fn is_service() -> bool {
 /// Makes systemd end this process if the returned future is not polled for 30 s, or for the unit's own `WatchdogSec=`.
 /// Never returns.
 ///
-/// The process asks for the watchdog itself. A line in the unit would not reach installed units, and would kill an
-/// earlier release after a downgrade.
+/// The process asks for the watchdog itself. A line in the unit would not reach installed units.
 pub async fn feed_watchdog() {
     const DEFAULT_MICROSECONDS: u64 = 30_000_000;
     /// The process may outlive the future, as when it promotes a standby site.

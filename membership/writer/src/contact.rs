@@ -20,7 +20,7 @@ const SILENT_AFTER: Duration = Lease::DURATION
     .saturating_add(ECHO_DELAY)
     .saturating_add(KILL_TIME);
 
-/// The part of a `Hello` that changes with the time. Releases that lack it renew their leases without echoes.
+/// The part of a `Hello` that changes with the time.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Beat {
@@ -28,7 +28,7 @@ pub(crate) struct Beat {
     clock: u64,
     /// The last `clock` of each peer that is not silent.
     echoes: BTreeMap<String, u64>,
-    /// The peers that need echoes, and that the sender has not heard for so long that its own have expired.
+    /// The peers that the sender has not heard for so long that its own have expired.
     pub(crate) silent: BTreeSet<String>,
 }
 
@@ -42,8 +42,7 @@ pub(crate) struct Contacts {
 
 struct Contact {
     heard: Instant,
-    /// `None` for an earlier release.
-    clock: Option<u64>,
+    clock: u64,
     /// A time at or after which the peer has heard this node.
     echoed: Option<Instant>,
 }
@@ -55,16 +54,12 @@ impl Contacts {
     }
 
     /// Notes a `Hello` from `peer` to this node, whose name is `own`.
-    pub(crate) fn receive(&mut self, own: &str, peer: &str, beat: Option<&Beat>, now: Instant) {
+    pub(crate) fn receive(&mut self, own: &str, peer: &str, beat: &Beat, now: Instant) {
         self.advance(now);
-        let echoed = match beat {
-            Some(beat) => beat.echoes.get(own).and_then(|clock| self.time_of(*clock)),
-            // An earlier release reports no silence, so no successor relies on its echoes.
-            None => Some(now),
-        };
+        let echoed = beat.echoes.get(own).and_then(|clock| self.time_of(*clock));
         let contact = Contact {
             heard: now,
-            clock: beat.map(|beat| beat.clock),
+            clock: beat.clock,
             echoed,
         };
         self.peers.insert(peer.to_owned(), contact);
@@ -73,7 +68,7 @@ impl Contacts {
     /// Stops echoing a peer's clock, which its next process would take for its own.
     pub(crate) fn disconnect(&mut self, peer: &str) {
         if let Some(contact) = self.peers.get_mut(peer) {
-            contact.clock = contact.clock.map(|_| 0);
+            contact.clock = 0;
         }
     }
 
@@ -96,7 +91,7 @@ impl Contacts {
         let silent = self
             .peers
             .iter()
-            .filter(|(_, contact)| contact.clock.is_some() && contact.is_silent(self.now));
+            .filter(|(_, contact)| contact.is_silent(self.now));
         silent.map(|(peer, _)| peer)
     }
 
@@ -112,7 +107,7 @@ impl Contacts {
         Beat {
             clock: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
             echoes: heard
-                .filter_map(|(peer, contact)| Some((peer.clone(), contact.clock?)))
+                .map(|(peer, contact)| (peer.clone(), contact.clock))
                 .collect(),
             silent: self.silent().cloned().collect(),
         }

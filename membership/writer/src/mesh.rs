@@ -6,16 +6,14 @@ use std::time::Instant;
 use std::{fmt, io};
 
 use basic_os::meter;
-use futures_util::FutureExt;
-use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::reconnect::hear_within;
 use crate::{Record, Store, Stream, Voter, follow_peers, frame};
 
-/// The receiver of statuses sends this byte to say that it understands [`frame::EMPTY`] as "unchanged". Earlier releases
-/// neither send nor read it, so with them every status travels whole.
+/// Upgrade from 0.2.0: that release sends every status whole, unless the receiver has sent this byte to say that it
+/// understands [`frame::EMPTY`] as "unchanged".
 const ACCEPTS_UNCHANGED: u8 = 1;
 
 /// The time, which a simulation replaces.
@@ -183,20 +181,15 @@ impl<S: Store> Mesh<S> {
     ) -> io::Result<()> {
         let mut statuses = self.status.subscribe();
         statuses.mark_changed();
-        let mut accepts_unchanged = false;
         loop {
             let (status, has_changed) = {
                 let current = statuses.borrow_and_update();
                 (current.clone(), current.has_changed())
             };
-            if !has_changed && !accepts_unchanged {
-                accepts_unchanged =
-                    matches!(stream.read_u8().now_or_never(), Some(Ok(ACCEPTS_UNCHANGED)));
-            }
-            let message = if accepts_unchanged && !has_changed {
-                frame::EMPTY.to_vec()
-            } else {
+            let message = if has_changed {
                 frame::encode(&status)?
+            } else {
+                frame::EMPTY.to_vec()
             };
             timeout(S::SILENCE_MAX, frame::write_encoded(stream, &message)).await??;
             next_is_due(status, statuses.clone()).await;

@@ -70,10 +70,10 @@ struct Hello {
     leaving: bool,
     known: Option<Agreed>,
     proposal: Option<Record>,
-    /// The sender's [`Members::expected`]. Earlier releases send none.
+    /// The sender's [`Members::expected`].
     expected: BTreeSet<String>,
-    /// It is added when the message is sent, so that the passing of time is no change that must be sent at once.
-    beat: Option<Beat>,
+    /// It is filled in when the message is sent, so that the passing of time is no change that must be sent at once.
+    beat: Beat,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -175,8 +175,7 @@ impl Register {
     pub fn receive(&mut self, from: &str, Message(body): Message, now: Instant) {
         match body {
             Body::Hello(hello) => {
-                self.contacts
-                    .receive(&self.name, from, hello.beat.as_ref(), now);
+                self.contacts.receive(&self.name, from, &hello.beat, now);
                 self.peers.insert(from.to_owned(), (*hello, now));
             }
             Body::Raft { group, protobuf } => {
@@ -296,7 +295,7 @@ impl Register {
         let mut outgoing = Vec::new();
         if self.sent.replace(self.own.clone()).as_ref() != Some(&self.own) {
             let hello = Hello {
-                beat: Some(self.contacts.beat()),
+                beat: self.contacts.beat(),
                 ..self.own.clone()
             };
             let hello = Message(Body::Hello(Box::new(hello)));
@@ -352,11 +351,7 @@ impl Register {
             return false;
         };
         let agrees = |(hello, _): &(Hello, Instant)| {
-            !known.is_newer_than(hello.known.as_ref())
-                && hello
-                    .beat
-                    .as_ref()
-                    .is_some_and(|beat| beat.silent.contains(silent))
+            !known.is_newer_than(hello.known.as_ref()) && hello.beat.silent.contains(silent)
         };
         let voters = known.voters.iter().map(|voter| &voter.name);
         let nodes = voters

@@ -67,7 +67,7 @@ impl VersionStore {
             let item = item?;
             if let Ok(id) = item.file_name().to_string_lossy().parse() {
                 let time = if_present(fs::read(item.path().with_extension("deleted")))?;
-                // An earlier release has left the file empty.
+                // The file is empty if an earlier release has stored it.
                 let deleted = time.map(|time| String::from_utf8_lossy(&time).parse().unwrap_or(id));
                 contents.add(id, item.metadata()?.len(), deleted, bytes_max);
             }

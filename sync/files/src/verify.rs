@@ -80,7 +80,7 @@ fn check(tree: &Tree, repair: bool) -> io::Result<DirectoryCheck> {
     let (mut check, mut digest) = (DirectoryCheck::default(), blake3::Hasher::new());
     tree.each_below(b"", |key, record| {
         let content = &record.entry.content;
-        // Older agents do not have the directories whose contents are ignored.
+        // The index that an older agent has stored lacks the directories whose contents are ignored.
         if *content == Content::Deleted
             || *content == Content::Directory && tree.ignore.covers_contents(key)
         {

@@ -254,7 +254,7 @@ pub(crate) struct ForeignKey {
 pub(crate) struct Catalog {
     pub(crate) tables: BTreeMap<String, Local>,
     pub(crate) objects: BTreeMap<String, Object>,
-    /// The views, routines, triggers and sequences of no column, as agents of older versions name them.
+    /// The views, routines, triggers and sequences of no column, by the names that people use.
     pub(crate) object_names: BTreeSet<String>,
     /// By label. `None` is one that follows its column, is excluded, or cannot be replicated.
     pub(crate) sequences: BTreeMap<String, Option<Sequence>>,

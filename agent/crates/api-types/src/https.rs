@@ -58,6 +58,6 @@ pub struct SetMaintenance {
 #[serde(default)]
 pub struct MaintenanceSet {
     pub enabled: bool,
-    /// The nodes that have not confirmed it, because they are down, cut off or of an older version.
+    /// The nodes that have not confirmed it, because they are down or cut off.
     pub unconfirmed: Vec<String>,
 }

@@ -163,7 +163,7 @@ impl Apps {
         apps.collect()
     }
 
-    /// Like [`Apps::list`], with the services and jobs. A node of an earlier release reports none.
+    /// Like [`Apps::list`], with the services and jobs.
     pub async fn list_all(&self) -> AppList {
         let asking = self
             .rpc
@@ -231,12 +231,10 @@ impl Apps {
         let turn = TurnRequest::new(Purpose::Restart, limit);
         let cover = match self
             .rpc
-            .call(&member, TAKE_TURN, &turn, limit + 2 * CALL_TIMEOUT)
+            .call::<Cover>(&member, TAKE_TURN, &turn, limit + 2 * CALL_TIMEOUT)
             .await
         {
             Ok(cover) => cover,
-            // An earlier release takes no turns, and holds no visitors.
-            Err(error) if error.kind() == io::ErrorKind::Unsupported => Cover::Another,
             Err(error) if error.kind() == io::ErrorKind::TimedOut => {
                 return Err(RestartError::Busy);
             }
@@ -382,12 +380,8 @@ impl Apps {
         }
     }
 
-    /// An agent of an earlier release has none.
     pub(crate) async fn services(&self, member: &Member) -> io::Result<Vec<ServiceProcess>> {
-        match self.rpc.call(member, SERVICES, &(), 2 * CALL_TIMEOUT).await {
-            Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(Vec::new()),
-            services => services,
-        }
+        self.rpc.call(member, SERVICES, &(), 2 * CALL_TIMEOUT).await
     }
 
     /// Describes a service or a worker that has not come back from its restart.

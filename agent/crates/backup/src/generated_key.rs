@@ -108,8 +108,10 @@ impl GeneratedKey {
         settings
     }
 
-    /// Gets the cluster's key, or makes it if the settings use it. Returns false if that must wait, because a member may
-    /// run an earlier release, which could not continue an encrypted log.
+    /// Gets the cluster's key, or makes it if the settings use it.
+    ///
+    /// Upgrade from 0.2.0: returns false if that must wait, because a member may run that release, which could not
+    /// continue an encrypted log.
     pub(crate) async fn obtain(&self, settings: &Settings) -> io::Result<bool> {
         let responses = self.exchange(None).await;
         let have_all_responded =

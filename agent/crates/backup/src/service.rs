@@ -257,16 +257,13 @@ impl Flusher {
         Self { cluster, rpc }
     }
 
-    /// Returns once the writer `node` has stored all that it had acknowledged. An older agent cannot be asked to.
+    /// Returns once the writer `node` has stored all that it had acknowledged.
     pub async fn flush_on(&self, node: &str) -> io::Result<()> {
         let members = self.cluster.members();
         let member = members.iter().find(|it| it.id.as_str() == node);
         let member = member.ok_or_else(|| io::Error::other("it has left"))?;
         let limit = Occasion::Handover.limit() + CALL_TIMEOUT;
-        match self.rpc.call(member, FLUSH, &(), limit).await {
-            Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(()),
-            flushed => flushed,
-        }
+        self.rpc.call(member, FLUSH, &(), limit).await
     }
 }
 

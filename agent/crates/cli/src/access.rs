@@ -134,7 +134,7 @@ fn report(
         ("closed", &outcome.closed),
         ("open", &outcome.open),
         (
-            "not confirmed, because it is down or runs an older version",
+            "not confirmed, because it is down or cut off",
             &outcome.unreachable,
         ),
     ] {

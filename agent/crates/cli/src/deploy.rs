@@ -58,16 +58,13 @@ impl Deploy {
             }
             return output.text(&table(response.json()?).render(output));
         }
-        let mut request = json!({ "version": self.version, "rollback": self.rollback });
-        // An older agent refuses fields that it does not know.
-        let flags = [
-            ("pause", self.pause),
-            ("continue", self.resume),
-            ("overwrite", self.overwrite),
-        ];
-        for (name, _) in flags.into_iter().filter(|(_, is_set)| *is_set) {
-            request[name] = true.into();
-        }
+        let request = json!({
+            "version": self.version,
+            "rollback": self.rollback,
+            "pause": self.pause,
+            "continue": self.resume,
+            "overwrite": self.overwrite,
+        });
         let response = client
             .with_timeout(START_TIMEOUT)
             .post(Target::new(PATH), self.change.body(request))

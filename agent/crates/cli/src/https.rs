@@ -182,8 +182,7 @@ impl Maintenance {
         let mut line = format!("the maintenance mode is {}", self.mode);
         if !unconfirmed.is_empty() {
             let nodes = Printable::plain(&unconfirmed);
-            line +=
-                &format!(", but not confirmed by {nodes}: down, cut off or of an older version");
+            line += &format!(", but not confirmed by {nodes}: down or cut off");
         }
         output.line(&line)
     }

@@ -216,7 +216,7 @@ fn print(response: &Response, format: FormatArgs, output: &mut Output) -> Result
     ))?;
     for node in migration.unconfirmed {
         output.remark(format!(
-            "{} has not confirmed this split; it may be unreachable or too old",
+            "{} has not confirmed this split; it may be unreachable",
             Printable::plain(&node)
         ));
     }

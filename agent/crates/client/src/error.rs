@@ -178,7 +178,7 @@ impl Refusal {
         self.status
     }
 
-    /// The stable error code; empty if the agent is too old to send one.
+    /// The stable error code; empty if the response has none.
     pub fn code(&self) -> &str {
         &self.problem.code
     }

@@ -86,7 +86,7 @@ impl Generation {
         !self.is_rehearsal && !other.is_rehearsal && self.number > other.number
     }
 
-    /// The suffix of the protocols' names on the peer port. The first generation has none, like earlier releases.
+    /// The suffix of the protocols' names on the peer port. The first generation has none.
     pub fn scope(self) -> String {
         match self {
             Self {

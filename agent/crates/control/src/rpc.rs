@@ -200,13 +200,13 @@ impl Rpc {
     }
 }
 
-/// Every release refuses an unknown method with this text, so it must not change.
+/// The wire format of the refusal of an unknown method. It must not change.
 fn not_served(method: &str) -> String {
     format!("this agent does not serve {method}")
 }
 
 /// The wire has only a text. An unknown method becomes [`io::ErrorKind::Unsupported`], so that a caller can tell an
-/// older agent from a call that has failed.
+/// agent that lacks the feature, or is still starting, from a call that has failed.
 fn refusal(method: &str, text: String) -> io::Error {
     if text == not_served(method) {
         io::Error::new(io::ErrorKind::Unsupported, text)

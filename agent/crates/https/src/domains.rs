@@ -57,7 +57,7 @@ impl Acme {
                 Ok(Some(checked)) => checked,
                 Ok(None) => continue,
                 Err(error) => {
-                    ports.push(format!("{node} is down or of an older version ({error})"));
+                    ports.push(format!("{node} does not respond ({error})"));
                     continue;
                 }
             };
@@ -117,9 +117,7 @@ impl Acme {
         for (node, response) in responses.await {
             warnings.extend(match response {
                 Ok(obstacle) => obstacle.map(|text| format!("{node}: {text}")),
-                Err(_) => Some(format!(
-                    "{node} has not confirmed it: down, cut off or of an older version"
-                )),
+                Err(_) => Some(format!("{node} has not confirmed it: down or cut off")),
             });
         }
         warnings

@@ -1,7 +1,7 @@
 //! What each node does for the cluster's certificates: serve the stored ones, and order when it is its turn.
 //!
 //! When a domain is due, a node asks all nodes for their [`Standing`]. The owner is chosen by rendezvous hashing among
-//! those that respond, so a node that is down, of an older version or without the domain is never waited for. After a
+//! those that respond, so a node that is down or without the domain is never waited for. After a
 //! failure another node tries, in case the cause was local. Each side of a partition may order; both results are valid.
 
 use std::collections::{BTreeMap, HashMap};

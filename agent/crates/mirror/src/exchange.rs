@@ -139,7 +139,7 @@ impl<T: PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static> Exchan
             Ok(message) => {
                 self.peers.send_if_modified(|peers| accept(peers, message));
             }
-            // A witness or an earlier release has no value. An agent that is still starting will call this one.
+            // A witness has no value. An agent that is still starting will call this one.
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
             Err(error) => {
                 debug!(%error, node = %member.id, method = self.method, "cannot inform a node");

@@ -46,8 +46,7 @@ pub async fn answer_as(
 /// Asks the agent at `address` for the address of the live member that has this connector's id.
 ///
 /// # Errors
-/// There is no response, for example because the agent is unreachable or too old to support the
-/// request.
+/// There is no response, for example because the agent is unreachable.
 pub async fn ask(connector: &Connector, address: SocketAddr) -> io::Result<Option<SocketAddr>> {
     Ok(exchange(connector, address).await?.0)
 }

@@ -89,7 +89,7 @@ impl RedisNode {
         let connect = stores::connect(rpc.clone(), METHOD);
         let own = self::settings(own, cluster.identity().id.as_str());
         let redis = Redis::new(own, voter.clone(), connect, launcher);
-        redis.set_client_connector(stores::connect_clients(rpc, CLIENTS_METHOD, METHOD));
+        redis.set_client_connector(stores::connect_clients(rpc, CLIENTS_METHOD));
         node.redis = Some(redis.clone());
         node.voter = Arc::new(voter.clone().into());
         let task = async move {

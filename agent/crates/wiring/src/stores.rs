@@ -66,23 +66,18 @@ pub(crate) fn connect(rpc: Rpc, method: &'static str) -> Connect {
     })
 }
 
-/// Opens the connections of a relay's clients as streams of `shared_method`, or else with `method`.
-pub(crate) fn connect_clients(
-    rpc: Rpc,
-    shared_method: &'static str,
-    method: &'static str,
-) -> Connect {
-    let own = connect(rpc.clone(), method);
+/// Opens the connections of a relay's clients as streams of `method`.
+pub(crate) fn connect_clients(rpc: Rpc, method: &'static str) -> Connect {
     // A shared connection is always read. So its timeout stays, and replaces it soon after a partition.
     let shared: Connect = Box::new(move |node, address| {
         let rpc = rpc.clone();
         Box::pin(async move {
-            let stream = rpc.open(&node, address, shared_method).await?;
+            let stream = rpc.open(&node, address, method).await?;
             stream.limit_unsent_data()?;
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
     });
-    multiplex::connect(shared, own)
+    multiplex::connect(shared)
 }
 
 /// Serves each connection in a task, which ends when this is dropped.

@@ -100,7 +100,7 @@ impl Ballot {
             Register::open(name, is_witness, saved.as_deref(), id).map_err(unreadable)?;
 
         let mut file = ReservedFile::new(path.clone());
-        // An earlier release has reserved nothing, and the next vote may be the one about a full disk.
+        // The file that an earlier release has stored has no reserve, and the next vote may be the one about a full disk.
         if let Some(saved) = saved.filter(|_| !file.is_reserved())
             && let Err(error) = file.replace(&saved)
         {

@@ -111,7 +111,7 @@ function Host({ cluster, node }: Props) {
     <Loaded from={report}>
       {({ nodes }) => {
         const host = nodes.find((each) => each.node === node.id);
-        if (!host) return <Notice>{t("The agent of {0} did not respond, or is an older version.", node.id)}</Notice>;
+        if (!host) return <Notice>{t("The agent of {0} did not respond.", node.id)}</Notice>;
         const { version, cpus, cpu_usage, disk, agent_memory_bytes: memory } = host;
         return (
           <div class="stats">

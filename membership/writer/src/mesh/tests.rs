@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
+use tokio::io::{DuplexStream, duplex};
 use tokio::time::sleep;
 
 use super::*;
@@ -62,20 +62,17 @@ fn statuses_of(mesh: Arc<Mesh<Numbers>>) -> DuplexStream {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unchanged_status_is_left_out_only_for_a_peer_that_accepts_that() {
-    for (offer, repeated) in [(&[][..], "0"), (&[ACCEPTS_UNCHANGED][..], "")] {
-        let sender = mesh();
-        let mut stream = statuses_of(sender.clone());
-        stream.write_all(offer).await.unwrap();
-        for expected in ["0", repeated, repeated] {
-            assert_eq!(
-                frame::read_json(&mut stream).await.unwrap(),
-                expected.as_bytes()
-            );
-        }
-        sender.update(|view| view.own = 7);
-        assert_eq!(frame::read_json(&mut stream).await.unwrap(), b"7");
+async fn an_unchanged_status_is_left_out() {
+    let sender = mesh();
+    let mut stream = statuses_of(sender.clone());
+    for expected in ["0", "", ""] {
+        assert_eq!(
+            frame::read_json(&mut stream).await.unwrap(),
+            expected.as_bytes()
+        );
     }
+    sender.update(|view| view.own = 7);
+    assert_eq!(frame::read_json(&mut stream).await.unwrap(), b"7");
 }
 
 #[tokio::test(start_paused = true)]

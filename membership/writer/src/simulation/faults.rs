@@ -214,9 +214,8 @@ impl<M: Model> World<M> {
             4 | 5 => self.kill(victim),
             6 => host.disk.is_full = true,
             7 => host.disk.delay = TICK * self.rng.random_range(1..8),
-            // An old agent does not notice it.
-            8 if !host.is_old => self.hang_disk(victim),
-            8 | 9 => host.is_frozen = host.agent.is_some(),
+            8 => self.hang_disk(victim),
+            9 => host.is_frozen = host.agent.is_some(),
             10 => host.store.backlog_until = now + TICK * self.rng.random_range(1..30),
             11 => host.store.is_down = true,
             12 => self.terminate(victim),
@@ -260,9 +259,6 @@ impl<M: Model> World<M> {
     }
 
     fn inject_faults(&mut self) {
-        for at in self.all() {
-            self.hosts[at].is_old = self.rng.random_bool(0.1);
-        }
         for _ in 0..ROUNDS {
             let writer = self.record().map(|record| index(&record.writer.name));
             let victim = writer.filter(|_| self.rng.random());

@@ -28,8 +28,8 @@ pub struct Host<M: Model> {
     pub stale_removals: BTreeSet<usize>,
     pub is_frozen: bool,
     pub is_drained: bool,
-    /// The agent is an old release, without the newer fields of reports and `Hello`.
-    pub(super) is_old: bool,
+    /// The agent does not notice when its disk hangs.
+    pub(super) misses_hung_disk: bool,
     /// When the jobs' processes are killed, unless the agent renews their lease.
     pub(super) jobs_until: Instant,
 }
@@ -120,7 +120,7 @@ impl<M: Model> Host<M> {
             stale_removals: BTreeSet::new(),
             is_frozen: false,
             is_drained: false,
-            is_old: false,
+            misses_hung_disk: false,
             jobs_until: now,
         }
     }
@@ -147,7 +147,6 @@ impl<M: Model> Host<M> {
     pub(super) fn describe(&mut self, now: Instant) -> String {
         let flags = [
             (self.is_frozen, " frozen"),
-            (self.is_old, " old"),
             (self.is_drained, " drained"),
             (self.disk.is_full, " full"),
             (self.disk.hung_since.is_some(), " hung"),
@@ -222,7 +221,7 @@ impl<M: Model> World<M> {
         self.vote(at, &mut agent);
         self.receive_statuses(at, &mut agent);
         self.probe_disk(at, &mut agent);
-        agent.quorum.is_paused = self.is_paused && !self.hosts[at].is_old;
+        agent.quorum.is_paused = self.is_paused;
         agent.view.set_quorum(agent.quorum.clone());
         M::inform(self, at, &mut agent);
         agent.settle(self.now);
@@ -260,7 +259,7 @@ impl<M: Model> World<M> {
             });
             agent.register.propose(agent.proposal.clone());
             agent.register.keep_time(self.now);
-            let has_reserve = !self.hosts[at].is_old && self.harm != Some(Harm::CannotVoteWhenFull);
+            let has_reserve = self.harm != Some(Harm::CannotVoteWhenFull);
             let (disk, mut has_saved) = (&mut self.hosts[at].disk, false);
             let outgoing = agent
                 .register
@@ -330,7 +329,7 @@ impl<M: Model> World<M> {
 
     fn probe_disk(&self, at: usize, agent: &mut Agent<M>) {
         let host = &self.hosts[at];
-        let is_probed = !host.is_old && self.harm != Some(Harm::IgnoresHungDisk);
+        let is_probed = !host.misses_hung_disk && self.harm != Some(Harm::IgnoresHungDisk);
         let since = host.disk.hung_since.filter(|_| is_probed);
         let delay = since.map_or(Duration::ZERO, |since| self.now - since);
         agent.quorum.stall = (delay >= STALL_MIN).then(String::new);
@@ -395,7 +394,7 @@ impl<M: Model> World<M> {
 
     /// Begins a graceful stop.
     pub(super) fn terminate(&mut self, at: usize) {
-        let announces = !self.hosts[at].is_old && self.harm != Some(Harm::LeavesOneByOne);
+        let announces = self.harm != Some(Harm::LeavesOneByOne);
         if let Some(agent) = self.hosts[at].agent.as_mut().filter(|it| it.stop.is_none()) {
             agent
                 .register

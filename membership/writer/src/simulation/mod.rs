@@ -202,7 +202,7 @@ impl<M: Model> World<M> {
 
     /// While the faults stay as they are, writes resume if a healthy majority holds the acknowledged ones.
     pub fn check_liveness(&mut self, time: Duration) {
-        if !self.resumes_within(time) && self.has_able_majority() && !self.hides_full_disk() {
+        if !self.resumes_within(time) && self.has_able_majority() {
             self.checker.note(Violation::WritesDoNotResume);
         }
     }
@@ -212,12 +212,6 @@ impl<M: Model> World<M> {
         if !self.resumes_within(time) {
             self.checker.note(Violation::WritesDoNotResume);
         }
-    }
-
-    /// Whether the writer's disk is full, and its agent is too old to report that.
-    fn hides_full_disk(&self) -> bool {
-        let writer = &self.hosts[self.writer()];
-        writer.is_old && writer.disk.is_full
     }
 
     /// Whether most voters are healthy, hear each other, and include the last writer or all standbys.

@@ -380,7 +380,8 @@ fn a_record_from_when_its_node_was_the_only_voter_replaces_nothing() {
 #[test]
 fn the_successor_ends_a_handover_that_the_writer_does_not() {
     let mut world = World::new(1, 3);
-    (world.harm, world.hosts[0].is_old) = (Some(Harm::WaitsForAbsentRequests), true);
+    world.harm = Some(Harm::WaitsForAbsentRequests);
+    world.hosts[0].misses_hung_disk = true;
     world.hand_over(1);
     world.run(seconds(1));
     // The writer's voter stops during the handover, and it does not notice that its disk hangs.

@@ -164,14 +164,13 @@ impl Model for Running {
         let mut report = Report {
             id: agent.quorum.id(),
             preferred: !host.is_drained && !host.disk.is_full,
-            is_full: host.disk.is_full && !host.is_old,
+            is_full: host.disk.is_full,
             leaving: agent.is_leaving(),
             needs_lease: world.needs_lease && world.harm != Some(Harm::ReplacesPausedWriter),
             sees_writer: record.is_some_and(|it| agent.view.peers.contains_key(&it.writer.name)),
             waiting: !agent.view.election.waiting_for().is_empty(),
             ..world.observe(at, agent)
         };
-        report.has_backlog &= !host.is_old;
         match world.harm {
             Some(Harm::TrustsStaleRecord) => report.is_empty = true,
             Some(Harm::IgnoresFullDisk) => report.is_full = false,

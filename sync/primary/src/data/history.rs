@@ -42,7 +42,7 @@ pub(crate) struct Lineage {
     /// Whether each scheduled event is enabled, by its quoted name. MySQL does not replicate that.
     #[serde(default)]
     pub(crate) events: BTreeMap<String, bool>,
-    /// The password with which standbys log in. It is empty under an older agent, and on a
+    /// The password with which standbys log in. It is empty in what an older agent has stored, and on a
     /// PostgreSQL server that may not have that account yet.
     #[serde(default)]
     pub(crate) password: String,

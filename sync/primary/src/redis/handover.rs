@@ -115,11 +115,6 @@ impl View {
             && successor.is_some_and(|it| it.position.is_some())
     }
 
-    /// Whether all nodes take part in the stages. An older agent does not, and the writer then holds its commands.
-    pub(super) fn moves_clients(&self) -> bool {
-        self.peers.values().all(|peer| peer.moves_clients)
-    }
-
     /// `is_open` is whether the writer accepts commands.
     pub(super) fn stage(&self, is_open: bool) -> Stage {
         let version = self.record().map(|record| record.version);
@@ -127,7 +122,7 @@ impl View {
         match (is_open, self.handover.resumption) {
             (true, None) => Stage::Open,
             (true, Some(_)) => Stage::Resuming,
-            _ if !self.handover.is_draining() || !self.moves_clients() => Stage::Closed,
+            _ if !self.handover.is_draining() => Stage::Closed,
             _ if self.participants().all(is_quiet) => Stage::Quiet,
             _ => Stage::Draining,
         }
@@ -177,7 +172,7 @@ impl View {
         let has_work = has_clients && handover.awaits_clients(DRAIN_MAX, now)
             || is_leading && !has_passed_profile;
         is_leading && handover.is_younger(DRAIN_MIN, now)
-            || has_work && self.moves_clients() && handover.is_younger(DRAIN_MAX, now)
+            || has_work && handover.is_younger(DRAIN_MAX, now)
     }
 
     /// The nodes that can be expected to learn of a change to the record.

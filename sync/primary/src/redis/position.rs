@@ -15,7 +15,7 @@ pub(super) struct Position {
     /// The term of the last writer whose data the server had, as of the promotion. `None` if the data is not the cluster's.
     pub(super) term: Option<Version>,
     pub(super) extent: Extent,
-    /// The last offset that a restarted standby had recorded, and otherwise zero. An older agent does not report it.
+    /// The last offset that a restarted standby had recorded, and otherwise zero.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(super) checkpoint: u64,
 }

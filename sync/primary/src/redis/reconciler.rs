@@ -219,7 +219,7 @@ impl<'a> Reconciler<'a> {
             (self.session.call(&["CONFIG", "SET", "appendonly", "yes"])).await?;
         }
         let mut users = self.session.call(&["ACL", "LIST"]).await?;
-        // Later servers always list the flag, and older agents include it in their digest.
+        // Later servers always list the flag, and the digests of all nodes must be comparable.
         if info.text("redis_version").starts_with("7.0.") {
             users = super::profile::without_default_flag(&users);
         }

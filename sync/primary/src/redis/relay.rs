@@ -116,7 +116,7 @@ impl Relay for Redis {
     ) -> io::Result<()> {
         let (mut commands, to_client) = tokio::io::split(client);
         let (replies, mut to_server) = tokio::io::split(Held::new(self, term, server));
-        // An older agent does not stop its clients for a handover. A command that waits here has not run.
+        // A peer may not have stopped its clients yet when the writer closes. A command that waits here has not run.
         let admits = |access: &Access| access.is_open || access.stage.is_draining();
         let sending = async {
             let mut buffer = vec![0; BUFFER_BYTES];

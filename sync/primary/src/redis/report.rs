@@ -105,8 +105,7 @@ impl View {
                 warn(Code::Advice, &message, next);
             }
             // A standby that is about to adopt the writer's users does not differ yet.
-            let is_adopting =
-                status.moves_clients && writer.moves_clients && writer.profile != status.profile;
+            let is_adopting = writer.profile != status.profile;
             if writer.users != status.users && !is_adopting {
                 let message = "its ACL users or passwords differ from the writer's, so clients may be refused after a failover";
                 let next = "the agent's own user does not follow the writer; put the same users in every node's configuration, and the agent's password in [redis] password_file or url; then restart the agents, the writer's last";

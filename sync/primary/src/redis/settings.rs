@@ -41,7 +41,7 @@ impl Keeper {
         let stored: Memory = serde_json::from_slice(&json).unwrap_or_default();
         let mut memory = stored.clone();
         memory.restart(configured.with_log());
-        // An earlier release let the nodes differ, and which one is right is not known.
+        // An earlier release stored no settings and let the nodes differ, and which one is right is not known.
         if json.is_empty() && server::read_stored(&directory)?.is_some_and(|it| it.term.is_some()) {
             memory.keep_all();
         }

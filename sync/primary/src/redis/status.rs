@@ -38,8 +38,9 @@ pub(super) struct Status {
     pub(super) sees_cluster_writer: bool,
     /// The server is alive, but has not responded for some seconds.
     pub(super) is_stalled: bool,
-    /// The agent takes part in the stages of a handover, which the next two fields delay.
+    /// Upgrade from 0.2.0: always true, or that release skips the stages of a handover.
     pub(super) moves_clients: bool,
+    /// This field and the next delay the stages of a handover.
     pub(super) is_sending: bool,
     pub(super) is_resuming: bool,
     /// The holders that were absent when this writer resumed after a restart.

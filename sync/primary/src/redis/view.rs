@@ -318,7 +318,7 @@ impl View {
         self.source().filter(|it| it.is_leading)
     }
 
-    /// The writer whose profile this node lacks. An older agent has none.
+    /// The writer whose profile this node lacks.
     pub(super) fn profile_source(&self) -> Option<&String> {
         let writer = self.followed_writer()?;
         let is_new = !writer.profile.is_empty() && writer.profile != self.local.profile.digest;

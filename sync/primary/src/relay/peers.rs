@@ -31,9 +31,9 @@ pub(crate) enum Purpose {
     Watch,
     /// The bytes of a connection to the server follow, for an app, ...
     Client,
-    /// ... for a client at that address, which an older agent refuses, ...
+    /// ... for a client at that address, ...
     OutsideClient(IpAddr),
-    /// ... for a client of the Unix socket that has this account or none, which an older agent refuses too, ...
+    /// ... for a client of the Unix socket that has this account or none, ...
     AccountClient(Option<String>),
     /// ... for a standby, ...
     Replicate,
@@ -41,7 +41,7 @@ pub(crate) enum Purpose {
     Copy,
     /// The output of the engine's snapshot program follows.
     Snapshot,
-    /// A frame with a length follows, and then an exact copy of the server. An older agent refuses it.
+    /// A frame with a length follows, and then an exact copy of the server. 0.2.0 refuses it.
     ExactCopy,
     /// One frame follows, once the server has applied that much.
     Checksums(Log),

@@ -37,7 +37,7 @@ pub(crate) struct Status {
     pub(crate) former: Option<Former>,
     pub(crate) responds: bool,
     pub(crate) log: Option<Log>,
-    /// The part of `log` that the server has applied. An older agent does not report it.
+    /// The part of `log` that the server has applied.
     pub(crate) applied: Option<Log>,
     /// For how many seconds the server has been applying what it had received.
     pub(crate) backlog: u64,
@@ -48,9 +48,8 @@ pub(crate) struct Status {
     pub(crate) role: Role,
     #[serde(flatten)]
     pub(crate) candidacy: Candidacy,
-    /// The disk of the data is full. An older agent does not report it.
+    /// The disk of the data is full.
     pub(crate) full: bool,
-    /// An older agent does not report it.
     #[serde(skip_serializing_if = "HostReport::is_default")]
     pub(crate) host: HostReport,
     pub(crate) waiting: bool,
@@ -64,7 +63,7 @@ pub(crate) struct Status {
     /// SQLite only: the proxy's last ticket, and on the writer the tickets that are durable.
     pub(crate) ticket: u64,
     pub(crate) acknowledged: BTreeMap<String, u64>,
-    /// Only a writer reports it, and each standby compares its own. An older agent does neither.
+    /// Only a writer reports it, and each standby compares its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) behavior: Option<Arc<Behavior>>,
     pub(crate) problems: Vec<Error>,
@@ -231,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_states_are_sent_as_the_fields_that_earlier_releases_know() {
+    fn the_states_are_sent_as_the_fields_of_the_wire_format() {
         let fields = json!({"leading": true, "open": false, "preferred": false, "leaving": true});
         let status: Status = serde_json::from_value(fields.clone()).unwrap();
         assert_eq!(

@@ -4,7 +4,7 @@
 //! to roll a live cluster back, and the engine's dump restores everything on new hosts:
 //!
 //! ```text
-//! the full delta    a spool; older agents read only this
+//! the full delta    a spool; the backup of an older agent has only this
 //! a Supplement      one line of JSON
 //! the dump          if one could be made
 //! ```

@@ -91,11 +91,7 @@ impl Status {
 impl View {
     /// The writer record, if it is in use.
     pub(super) fn record(&self) -> Option<&Record> {
-        let quorum = self.fencing.quorum.as_ref()?;
-        // A node that was rolled back to an older version has missed the record's retirement.
-        let is_among_old =
-            !self.peers.is_empty() && self.peers.values().all(|peer| peer.vote.is_none());
-        (quorum.record_in_use()).filter(|_| !is_among_old || quorum.has_majority())
+        self.fencing.quorum.as_ref()?.record_in_use()
     }
 
     /// Mirrors the record in the claim that the rest of the view reads, and reports the nodes.
@@ -377,11 +373,10 @@ impl View {
         }
         self.own.open = election.leads(&record.version) && record.phase == Phase::Open;
 
-        let has_old_peer = self.peers.values().any(|peer| peer.vote.is_none());
         let is_unwanted = !self.wants_record()
             && self.absent().next().is_none()
             && self.nodes().all(|(_, status)| status.is_ready());
-        if self.own.open && (has_old_peer || is_unwanted) {
+        if self.own.open && is_unwanted {
             self.fencing.election.submit(record.retired(), now);
         }
 

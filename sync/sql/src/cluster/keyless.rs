@@ -5,16 +5,14 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::view::{Status, View};
-use crate::replica::KeylessPolicy;
 
-/// What a status says about multisets. Agents of older versions say nothing.
+/// What a status says about multisets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Multisets {
+    /// Upgrade from 0.2.0: always true, or that release replicates no new table without a key.
     pub(super) is_known: bool,
-    /// As of the last time that all members were connected.
-    pub(super) is_known_to_members: bool,
-    /// The linked cluster has told this node that its members know them.
+    /// Upgrade from 0.2.0: the same, in a cluster with a link.
     pub(super) is_known_to_link: bool,
     /// The tables that are not replicated only because they have no key.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -22,22 +20,11 @@ pub(super) struct Multisets {
 }
 
 impl View {
-    pub(super) fn keyless_policy(&self) -> KeylessPolicy {
-        // A peer that is starting has not filled in its status yet.
-        let is_older = |peer: &Status| peer.lineage.is_some() && !peer.multisets.is_known;
-        let knows = |node| (self.peers.get(node)).is_some_and(|peer| peer.multisets.is_known);
-        let mut statuses = self.nodes().map(|(_, status)| status);
+    /// Whether the cluster has a fenced writer, or is about to elect one.
+    pub(super) fn expects_fence(&self) -> bool {
         // The status has no vote until the writer record is loaded.
         let is_required = self.config.require_majority && !self.config.writes_anywhere;
-        KeylessPolicy {
-            is_fenced: is_required || self.wants_record() || self.record().is_some(),
-            members_know: match self.peers.values().any(is_older) {
-                true => Some(false),
-                false => self.membership.others.keys().all(knows).then_some(true),
-            },
-            awaits_link: self.link.is_some()
-                && !statuses.any(|status| status.multisets.is_known_to_link),
-        }
+        is_required || self.wants_record() || self.record().is_some()
     }
 
     /// The waiting tables whose rows this node makes the cluster's. The writer does that, unless only

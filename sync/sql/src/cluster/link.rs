@@ -22,7 +22,7 @@ use crate::{ID_STRIDE, spool};
 pub struct Position {
     lineage: Option<Lineage>,
     vector: Vector,
-    /// Every agent of its cluster knows multisets.
+    /// Upgrade from 0.2.0: true, or a linked cluster of that release replicates no new table without a key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     knows_multisets: bool,
 }
@@ -131,7 +131,6 @@ impl Database {
     /// The changes that a database at `remote` lacks; everything if it has another lineage.
     pub async fn export_for(&self, remote: &Position) -> Result<Transfer> {
         let is_related = self.position().ok_or_else(unready)?.shares_lineage(remote);
-        self.update(|view| view.own.multisets.is_known_to_link = remote.knows_multisets);
         let base = is_related.then(|| remote.vector.clone());
         let mut file = self.export(base.unwrap_or_default()).await?;
         file.rewind()?;
@@ -191,7 +190,7 @@ fn position(view: &super::View) -> Option<Position> {
     is_current.then(|| Position {
         lineage: view.own.lineage,
         vector: view.own.vector.clone(),
-        knows_multisets: view.own.multisets.is_known_to_members,
+        knows_multisets: true,
     })
 }
 

@@ -42,8 +42,8 @@ impl View {
             .count();
         match self.record() {
             None if self.wants_record() && !self.expects_record() => {
-                let old = self.nodes().filter(|(_, status)| status.vote.is_none());
-                let missing = self.absent().chain(old.map(|(node, _)| node));
+                let starting = self.nodes().filter(|(_, status)| status.vote.is_none());
+                let missing = self.absent().chain(starting.map(|(node, _)| node));
                 let missing = Vec::from_iter(missing.map(String::as_str));
                 if !missing.is_empty() && self.own.claim.is_some() {
                     warn(
@@ -51,7 +51,7 @@ impl View {
                             "the writer is not fenced yet, so a failover can lose acknowledged writes; waiting for {}",
                             missing.join(", ")
                         ),
-                        "upgrade and start those nodes, or remove them",
+                        "start those nodes, or remove them",
                     );
                 }
             }

@@ -78,7 +78,7 @@ pub(super) struct Status {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_exposed: bool,
     pub(super) needs_majority: bool,
-    /// Its part in the writer record. Agents of older versions have none.
+    /// Its part in the writer record, once it has loaded that.
     pub(super) vote: Option<Vote>,
     /// The `term` of its replica, and the origin of its next changes.
     pub(super) term: u64,
@@ -98,7 +98,7 @@ pub(super) struct Status {
     /// The number of its views, routines and triggers and a hash of their names, unless it copies them.
     pub(super) objects: (usize, u64),
     pub(super) problems: Vec<Error>,
-    /// It knows histories, objects and the bytes of legacy character sets. Agents of older versions do not.
+    /// Upgrade from 0.2.0: always true. That release waits for it before it upgrades a stored head.
     pub(super) is_upgraded: bool,
     /// The tables that are neither replicated nor excluded, and whether each has rows.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

@@ -563,7 +563,6 @@ impl Worker {
                 status.epochs.clone_from(&head.epochs);
             }
             status.unreplicated.clone_from(unreplicated);
-            status.multisets.is_known_to_members = head.knows_multisets;
             status.multisets.waiting = replica.waiting_multisets();
             status.lacks_objects = replica.lacks_objects();
             status.size = size.filter(|_| head.lineage.is_none());
@@ -599,8 +598,8 @@ impl Worker {
             epochs: status.epochs.clone(),
             multisets: Multisets {
                 is_known: true,
-                is_known_to_link: own.multisets.is_known_to_link,
-                ..status.multisets.clone()
+                is_known_to_link: true,
+                waiting: status.multisets.waiting.clone(),
             },
             ..own.clone()
         };

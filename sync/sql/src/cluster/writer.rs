@@ -193,7 +193,6 @@ impl View {
             self.fencing.election.resign();
             self.election.after_failure = link.as_ref().is_none_or(|link| link.forced);
         }
-        self.own.multisets.is_known_to_link &= link.is_some();
         self.link = link;
     }
 

@@ -82,8 +82,6 @@ impl Replica {
             }
             if delta.header.is_foreign {
                 this.note_unlinked_objects(&delta.header.objects);
-            } else if is_joining {
-                this.head.knows_multisets = theirs.knows_multisets;
             }
             if migrates {
                 this.head.migrating = Some(theirs.vector.clone());

@@ -32,7 +32,8 @@ pub(crate) struct Policy {
     pub(crate) only: Option<BTreeSet<String>>,
     /// Date new rows by their capture, so that they lose a unique key to any row inserted meanwhile.
     pub(crate) postdates_inserts: bool,
-    pub(crate) keyless: super::KeylessPolicy,
+    /// The cluster has a fenced writer, or is about to elect one. Tables without a key need that.
+    pub(crate) is_fenced: bool,
 }
 
 /// What another node needs to know of the writer's tables.
@@ -51,7 +52,7 @@ pub(super) struct Unrest {
 }
 
 impl Replica {
-    /// Agents of older versions would refuse the changes.
+    /// A head that an older agent has stored must be upgraded first.
     pub(super) fn follows_migrations(&self) -> bool {
         self.policy.follows && self.head.is_upgraded
     }

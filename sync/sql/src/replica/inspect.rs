@@ -95,7 +95,7 @@ impl Replica {
             Some(Skip::Excluded) => None,
             Some(reason) if can_be_multiset(&local.table) && !self.config.shared => {
                 let error = Error::new(Code::Unsupported, format!("not replicated: {reason}"));
-                let next = "use one writer, with which it is replicated once all agents and linked clusters are upgraded; or give it a key, or add it to [database] exclude on all nodes";
+                let next = "use one writer, with which it is replicated; or give it a key, or add it to [database] exclude on all nodes";
                 Some(error.table(label).next(next))
             }
             Some(reason) => Some(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{KeylessPolicy, Outcome, Replica, now_micros};
+use super::{Outcome, Replica, now_micros};
 use crate::engine::HasDialect;
 use crate::error::{Error, Result};
 use crate::schema::{Local, PREFIX};
@@ -79,11 +79,7 @@ pub fn plan(config: Arc<Config>, running: bool) -> Result<Plan> {
         writes_anywhere,
         ..
     } = *replica.config;
-    replica.policy.keyless = KeylessPolicy {
-        is_fenced: (require_majority || !id_stride) && !writes_anywhere && !shared,
-        members_know: Some(true),
-        awaits_link: false,
-    };
+    replica.policy.is_fenced = (require_majority || !id_stride) && !writes_anywhere && !shared;
     replica.read_catalog()?;
     let tables: Vec<_> = replica.catalog.replicable().cloned().collect();
     let (mut statements, mut problems) = (replica.db.install(), replica.problems());

@@ -26,7 +26,6 @@ impl Replica {
     pub(crate) fn found(&mut self, priority: u64) -> Result<Outcome> {
         self.install()?;
         self.note_upgraded()?;
-        self.note_members()?;
         self.publish(&BTreeMap::new())?;
         let rows = self.db.query(
             &format!("SELECT seq FROM {} LIMIT 1", self.dialect.own("shadow")),

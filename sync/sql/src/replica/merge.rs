@@ -87,7 +87,7 @@ impl Replica {
                     }
                     record.overrule(theirs, stamp);
                 }
-                // An agent of an older version keeps no clocks.
+                // A head that an older agent has stored has no clocks.
                 Some(own) if sender.clocks != Vector::default() => {
                     record.merge(theirs, generated);
                     let rows = [

@@ -4,11 +4,11 @@
 //! explains the difference. Any other difference is drift, which pauses the replica.
 //!
 //! The head's `term`, `clocks`, `counters`, `unchecked`, `refilling` and `unlinked_objects`, a table's `history`,
-//! and `objects` in a delta's header and in `state` default to zero and empty, because older agents omit them.
+//! and `objects` in a delta's header and in `state` default to zero and empty, because the data of older agents lacks them.
 //!
 //! A MySQL value whose bytes do not survive conversion to Unicode is stored as its text, U+FFFF and its bytes in
-//! hex. Older agents know neither this form, nor histories, nor objects. So a cluster that such an agent founded
-//! uses none of them until every member reports `is_upgraded`. The head then gets the same flag, the objects are
+//! hex. The data that an older agent has stored has neither this form, nor histories, nor objects. The first upkeep
+//! sets `is_upgraded` in its head. The objects are then
 //! published, and the scan adds the bytes.
 
 mod apply;
@@ -65,7 +65,6 @@ pub use clashes::Clash;
 pub(crate) use delta::{Delta, Digests, export};
 pub(crate) use follow::{Policy, WriterTables};
 pub use install::{Plan, plan, uninstall};
-pub(crate) use keyless::KeylessPolicy;
 pub(crate) use merge::Merge;
 pub(crate) use overwritten::Journal;
 pub use overwritten::{Loss, Overwritten};
@@ -162,11 +161,8 @@ pub(crate) struct Head {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     unlinked_objects: BTreeSet<String>,
     counters: counters::Counters,
-    /// Every agent of the cluster knows histories, objects and the bytes of legacy character sets.
+    /// The replica has histories, objects and the bytes of legacy character sets. A stored head may lack it.
     is_upgraded: bool,
-    /// Every agent of the cluster knew multisets when all were last connected.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) knows_multisets: bool,
 }
 
 /// Identifies a history. Databases of different lineages never merge: the lower rank must rejoin.
@@ -269,7 +265,7 @@ impl Replica {
         self.transaction(Mode::Apply, |_| Ok(()))
     }
 
-    /// Updates the tables of an older agent. Most databases work without it, so the next connection may retry.
+    /// Updates the tables that an older agent has stored. Most databases work without it, so the next connection may retry.
     pub(crate) fn upgrade_installation(&mut self) {
         if self.head.lineage.is_some() {
             for statement in self.db.complete_install() {
@@ -304,7 +300,7 @@ impl Replica {
         })
     }
 
-    /// Declares that the cluster has no agent of an older version.
+    /// Upgrades a head that an older agent has stored.
     pub(crate) fn note_upgraded(&mut self) -> Result<()> {
         if self.head.is_upgraded {
             return Ok(());

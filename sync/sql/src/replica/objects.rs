@@ -34,7 +34,7 @@ pub(super) enum Pass {
 }
 
 impl Replica {
-    /// Agents of older versions would not pass objects on.
+    /// A head that an older agent has stored must be upgraded first.
     pub(crate) fn copies_objects(&self) -> bool {
         self.head.is_upgraded && !self.config.shared
     }

@@ -26,7 +26,7 @@ impl Replica {
             let is_new = self.schema.recorded(&table.label()).is_none();
             if table.is_keyless() && is_new && !self.starts_multisets() {
                 let message = "it has no key, and this cluster does not replicate such tables";
-                let next = "upgrade all agents, and remove [database] writes = anywhere";
+                let next = "remove [database] writes = anywhere";
                 return Err(Error::new(Code::Unsupported, message)
                     .table(&table.label())
                     .next(next));

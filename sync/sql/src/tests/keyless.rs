@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::lab::{FENCED, Node, Server, converge, pull};
+use super::lab::{Node, Server, converge, pull};
 use super::values::{all_types, prelude};
 use crate::engine::{Dialect, joined};
 use crate::replica::{Audit, Merge};
@@ -155,16 +155,12 @@ pub(super) fn migrations_of_a_table_without_a_key_follow(server: &Server) {
     assert!(nodes[2].replica.catalog.table("old").is_none());
 }
 
-pub(super) fn an_existing_table_waits_for_the_fence_and_all_agents(server: &Server) {
+pub(super) fn an_existing_table_waits_for_the_fence(server: &Server) {
     let mut nodes = server.following(LOG);
     nodes[1].sql("INSERT INTO log VALUES ('local', 0)");
-    for members_know in [None, Some(false)] {
-        nodes[0].replica.policy.keyless = FENCED;
-        nodes[0].replica.policy.keyless.members_know = members_know;
-        assert!(!nodes[0].replica.starts_multisets());
-    }
+    assert!(!nodes[0].replica.starts_multisets());
     for node in &mut nodes {
-        node.replica.policy.keyless = FENCED;
+        node.replica.policy.is_fenced = true;
         node.restart();
     }
     assert_lines(&mut nodes, "");
@@ -173,7 +169,7 @@ pub(super) fn an_existing_table_waits_for_the_fence_and_all_agents(server: &Serv
     assert_lines(&mut nodes, "a a b");
     assert!(nodes[1].saved().contains("local"));
     assert_eq!(nodes[1].replica.problems(), []);
-    nodes[0].replica.policy.keyless.is_fenced = false;
+    nodes[0].replica.policy.is_fenced = false;
     nodes[0].sql("DELETE FROM log WHERE line = 'b'");
     assert_lines(&mut nodes, "a a");
     assert!(

@@ -12,17 +12,11 @@ use tempfile::TempDir;
 
 use crate::engine::{self, Dialect, Engine, HasDialect, joined};
 use crate::error::Result;
-use crate::replica::{Audit, Delta, KeylessPolicy, Replica, export};
+use crate::replica::{Audit, Delta, Replica, export};
 use crate::schema::Table;
 use crate::value::Value;
 use crate::vector::Vector;
 use crate::{Config, Conflict};
-
-pub(super) const FENCED: KeylessPolicy = KeylessPolicy {
-    is_fenced: true,
-    members_know: Some(true),
-    awaits_link: false,
-};
 
 pub(super) struct Server {
     pub(super) dialect: Dialect,
@@ -196,14 +190,14 @@ impl Server {
     /// A database that has run `sql`, and two empty ones that have joined it.
     #[track_caller]
     pub(super) fn cluster(&self, sql: &str) -> [Node; 3] {
-        self.cluster_with(sql, KeylessPolicy::default())
+        self.cluster_with(sql, false)
     }
 
     #[track_caller]
-    fn cluster_with(&self, sql: &str, keyless: KeylessPolicy) -> [Node; 3] {
+    fn cluster_with(&self, sql: &str, is_fenced: bool) -> [Node; 3] {
         let mut nodes = [self.node(sql), self.node(""), self.node("")];
         for node in &mut nodes {
-            node.replica.policy.keyless = keyless;
+            node.replica.policy.is_fenced = is_fenced;
         }
         nodes[0].replica.found(0).unwrap();
         for index in 1..3 {
@@ -223,7 +217,7 @@ impl Server {
     /// Like [`Server::following`], but they replicate tables without a key.
     #[track_caller]
     pub(super) fn fenced(&self, sql: &str) -> [Node; 3] {
-        follow_migrations(self.cluster_with(sql, FENCED))
+        follow_migrations(self.cluster_with(sql, true))
     }
 
     /// The application's schema according to the engine's own tool, in sorted lines.

@@ -56,7 +56,7 @@ scenarios! {
     keyless::large_values_and_bulk_changes_arrive: mysql, postgres, sqlite;
     keyless::a_write_does_not_compare_the_table: mysql, postgres, sqlite;
     keyless::migrations_of_a_table_without_a_key_follow: mysql, postgres, sqlite;
-    keyless::an_existing_table_waits_for_the_fence_and_all_agents: mysql, postgres, sqlite;
+    keyless::an_existing_table_waits_for_the_fence: mysql, postgres, sqlite;
     keyless::joins_dumps_repairs_and_restores_keep_duplicates: mysql, postgres, sqlite;
     keyless::a_deposed_writers_rows_merge_or_roll_back: mysql, postgres, sqlite;
     keyless::orphans_without_a_key_are_withheld_and_restored: mysql, postgres, sqlite;
@@ -113,5 +113,5 @@ scenarios! {
     values::unsupported_tables_are_named: mysql, postgres, sqlite;
     values::an_open_transaction_is_neither_seen_nor_lost: mysql, postgres, sqlite;
     values::an_enums_error_value_differs_from_its_empty_label: mysql;
-    values::legacy_bytes_wait_for_older_agents: mysql;
+    values::legacy_bytes_wait_for_the_upgrade_of_the_head: mysql;
 }

@@ -239,7 +239,7 @@ pub(super) fn an_open_transaction_is_neither_seen_nor_lost(server: &Server) {
     assert_eq!(nodes[1].query("SELECT MIN(id) FROM t"), "1");
 }
 
-pub(super) fn legacy_bytes_wait_for_older_agents(server: &Server) {
+pub(super) fn legacy_bytes_wait_for_the_upgrade_of_the_head(server: &Server) {
     let mut nodes = server.cluster("CREATE TABLE t (id AUTO, v VARCHAR(9) CHARACTER SET cp1251)");
     nodes[0]
         .sql("UPDATE _basic_agent_state SET content = REPLACE(content, 'is_upgraded', 'unknown')");

@@ -254,34 +254,6 @@ async fn an_unreachable_node_is_reported_and_prevents_repairs() {
 }
 
 #[tokio::test]
-async fn a_version_without_verification_is_reported_as_old() {
-    struct Old;
-
-    impl Connector for Old {
-        fn connect<'c>(&'c self, _: &'c Peer) -> Connecting<'c> {
-            Box::pin(async {
-                let (near, mut far) = tokio::io::duplex(1024);
-                tokio::spawn(async move {
-                    // An older version cannot decode the hello, and disconnects.
-                    let mut length = [0; 4];
-                    let _ = far.read_exact(&mut length).await;
-                });
-                Ok(Box::new(near) as Box<dyn Stream>)
-            })
-        }
-    }
-
-    let storage = Arc::new(MemoryStorage::default());
-    let handle = start(storage, Options::new("c", "n1"), Arc::new(Old)).unwrap();
-    let id = PeerId::new("n2");
-    let address = address(2);
-    handle.set_peers(vec![Peer { id, address }]).await;
-    let report = handle.verify(options(Repair::No)).await.unwrap();
-    let failed = report.nodes[1].failed.clone().unwrap();
-    assert!(failed.contains("older version"), "{failed}");
-}
-
-#[tokio::test]
 async fn a_node_limits_its_concurrent_verifications() {
     let nodes = cluster(1).await;
     let hello = |lane| Hello {

@@ -42,16 +42,7 @@ async fn greet(
     greeting: &Greeting,
     peer: &Peer,
 ) -> io::Result<Box<dyn Stream>> {
-    let connected = handshake::connect(connector, greeting, peer, Lane::Verify, SUPPORTED).await;
-    // A version that does not know the lane cannot decode the hello, and disconnects.
-    connected.map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof
-        | io::ErrorKind::ConnectionReset
-        | io::ErrorKind::BrokenPipe => io::Error::other(
-            "it disconnected during the handshake: its agent runs an older version that does not support comparisons; upgrade it to this version",
-        ),
-        _ => error,
-    })
+    handshake::connect(connector, greeting, peer, Lane::Verify, SUPPORTED).await
 }
 
 impl Client {

@@ -56,8 +56,10 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    /// Also returns the future that grants reservations to other nodes. Call this before `rpc` serves calls:
-    /// a node that does not know these methods is taken for one of an earlier release.
+    /// Also returns the future that grants reservations to other nodes.
+    ///
+    /// Upgrade from 0.2.0: call this before `rpc` serves calls, because a node that does not know these methods is taken
+    /// for one of that release.
     pub fn new(
         config: &Config,
         advertised: std::net::SocketAddr,
@@ -175,7 +177,7 @@ impl Replicas {
             };
             match timeout_at(until, responses.next()).await {
                 Ok(Some(Ok(writes))) => wanted.merge(&writes.into()),
-                // The node is of an earlier release. Reads must go on while a cluster is upgraded.
+                // Upgrade from 0.2.0: that release lacks the method, and reads must go on meanwhile.
                 Ok(Some(Err(error))) if error.kind() == std::io::ErrorKind::Unsupported => {}
                 Ok(Some(Err(error))) => {
                     debug!(%error, "a node did not report its writes");

@@ -60,8 +60,8 @@ enum Grant {
         _locks: Vec<OwnedMutexGuard<()>>,
     },
     Peer(Box<PeerStream>),
-    /// The node is of a release that decides conditions by itself. It counts, so that conditional writes go on while
-    /// a cluster is upgraded.
+    /// Upgrade from 0.2.0: that release refuses the method, and decides conditions by itself. It counts, so that
+    /// conditional writes go on meanwhile.
     EarlierRelease,
 }
 

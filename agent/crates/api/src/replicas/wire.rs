@@ -5,7 +5,7 @@
 //! | From | Frame |
 //! |---|---|
 //! | The writing node | [`Reserve`] |
-//! | The grantor | `{"Ok": writes}` with its [`Writes`] of those documents. Only an earlier release sends `{"Err": text}` |
+//! | The grantor | `{"Ok": writes}` with its [`Writes`] of those documents. Only 0.2.0 sends `{"Err": text}` |
 //! | The writing node | The [`Writes`] that it has made |
 //! | The grantor | `null`, once it has them on disk |
 

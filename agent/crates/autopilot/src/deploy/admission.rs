@@ -57,7 +57,7 @@ pub(crate) fn admit(
         let fitness = match candidate.response {
             Response::Report(fitness) => fitness,
             Response::Failed(error) => {
-                let text = format!("{node} does not respond, or runs an older agent: {error}");
+                let text = format!("{node} does not respond: {error}");
                 return Err(DeployError::Unfit(text));
             }
             Response::Stopped | Response::Down if candidate.is_witness => continue,

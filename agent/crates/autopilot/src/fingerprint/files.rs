@@ -21,8 +21,7 @@ const BUILD_DIRECTORIES: [&str; 4] = [".next", ".bundle", "build", "target"];
 /// Lists of dependencies. They stand for the installed packages, which are not read.
 const MANIFESTS: [&str; 4] = ["Gemfile", "package.json", "composer.json", "go.sum"];
 
-/// Sources that earlier releases do not compare between nodes. They are kept apart, or nodes would seem to differ during
-/// an upgrade.
+/// Templates and other further sources. They are kept apart, because a fingerprint gives them names of their own.
 const FURTHER_EXTENSIONS: [&str; 14] = [
     "ejs", "hbs", "htm", "j2", "jinja", "jinja2", "less", "phtml", "scss", "sql", "svelte", "tpl",
     "twig", "vue",

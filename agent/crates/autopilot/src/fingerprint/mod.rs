@@ -37,15 +37,15 @@ use crate::deploy::Deployments;
 const METHOD: &str = "app.fingerprint.1";
 /// The time between comparisons, for every three nodes.
 const INTERVAL: Duration = Duration::from_secs(8);
-/// The names of the web server's files begin with this, and an agent that compares them has this name itself. The names
-/// are absolute, so an older agent ignores them.
+/// The names of the web server's files begin with this, and every fingerprint has this name itself.
 const WEB_SERVER: &str = "/web server";
-/// Likewise for the files that earlier releases do not compare. An agent that compares those in a directory has the
-/// directory's name.
+/// Likewise for the further sources. An agent that compares those in a directory has the directory's name.
+///
+/// Upgrade from 0.2.0: that release compares these names, so the further sources cannot join the other files yet.
 const FURTHER: &str = "/further files:";
 /// The files that a finding names.
 const NAMED_MAX: usize = 3;
-/// An earlier release asks with a new key each time.
+/// Each agent asks with a new key after a restart.
 const SUMMARIES_MAX: usize = 64;
 
 /// What the comparison works with.
@@ -452,7 +452,7 @@ mod tests {
         let both = ["views/a.twig", "/srv/config/db.php"];
         assert_eq!(missing(&[".", "/srv/config"]), both);
         assert_eq!(missing(&[".", "/elsewhere/config"]), ["views/a.twig"]);
-        assert!(missing(&[]).is_empty(), "that is an older agent");
+        assert!(missing(&[]).is_empty());
     }
 
     #[test]

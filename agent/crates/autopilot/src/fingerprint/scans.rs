@@ -40,7 +40,7 @@ pub(crate) struct Scan {
     pub(super) directory: PathBuf,
     /// Those of the files, and of a Compose project's images.
     pub(super) hashes: Hashes,
-    /// Those of the files that earlier releases do not compare between nodes.
+    /// Those of the further sources, and of the code in replicated directories.
     pub(super) further: Hashes,
     /// The replicated directories, with their links resolved.
     pub(super) replicated: Vec<PathBuf>,

@@ -1,6 +1,6 @@
 //! Hashes what the agent runs for the app: the names of its jobs and services, and its systemd units.
 //!
-//! The hashes have absolute names, so they are not compared with an older agent, which lists none of them.
+//! The hashes have absolute names, so one counts only if both nodes list it, or a name above it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

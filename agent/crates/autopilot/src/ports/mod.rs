@@ -120,8 +120,7 @@ pub struct Forwarder {
 #[derive(Clone, Copy)]
 struct Client {
     port: u16,
-    /// An earlier release does not pass it on.
-    from: Option<IpAddr>,
+    from: IpAddr,
     /// The address at which it has arrived, if that is one of this host.
     to: Option<IpAddr>,
 }
@@ -258,7 +257,7 @@ impl Forwarder {
     pub async fn connect_for_peer(
         self: Arc<Self>,
         port: u16,
-        from: Option<IpAddr>,
+        from: IpAddr,
     ) -> io::Result<Box<dyn Stream>> {
         if let Some((_, store, address)) = self.store_at(port) {
             return self.admit_to_store(store, address, from).await;
@@ -501,7 +500,7 @@ impl Forwarder {
         let port = to.port();
         let client = Client {
             port,
-            from: Some(from),
+            from,
             to: Some(to.ip().to_canonical()),
         };
         let began = Instant::now();

@@ -97,9 +97,7 @@ impl Forwarder {
 
     /// Whatever the state of the app.
     pub(super) async fn connect_unchecked(&self, client: Client) -> io::Result<TcpStream> {
-        let from = client
-            .from
-            .ok_or_else(|| refusal("the peer has not sent the client's address"))?;
+        let from = client.from;
         if self.public.ports.contains(&client.port) {
             // systemd keeps the port of a stopping agent open, and the stop would wait for a connection in its queue.
             if self.parts.cluster.metadata().announced != AnnouncedState::Active {

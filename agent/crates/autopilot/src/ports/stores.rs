@@ -73,11 +73,11 @@ impl Forwarder {
         &self,
         store: &StoreSettings,
         address: SocketAddr,
-        from: Option<IpAddr>,
+        from: IpAddr,
     ) -> io::Result<Box<dyn Stream>> {
         if !self.keeps(store) {
             Err(refusal("another node keeps that store"))
-        } else if !from.is_some_and(|from| from.is_loopback()) {
+        } else if !from.is_loopback() {
             Err(refusal("only clients on loopback may reach a store"))
         } else {
             self.connect_to_store(store, address).await

@@ -36,8 +36,8 @@ pub(super) struct Report {
     stores: BTreeSet<String>,
 }
 
-/// Each node's report. That of a node which is down is empty, and an older agent has none.
-struct Reports(Vec<(String, Option<Report>)>);
+/// Each node's report. That of a node which is down is empty.
+struct Reports(Vec<(String, Report)>);
 
 impl Forwarder {
     /// Adds the stores to the list, and names the nodes on which a port does not respond.
@@ -71,12 +71,8 @@ impl Forwarder {
         };
         let calls = members.iter().filter(has_app).map(|member| async move {
             let rpc = &self.parts.rpc;
-            let report = match rpc.call(member, METHOD, &ports, CALL_TIMEOUT).await {
-                Ok(report) => Some(report),
-                Err(error) if error.kind() == io::ErrorKind::Unsupported => None,
-                Err(_) => Some(Report::default()),
-            };
-            (member.id.to_string(), report)
+            let report = rpc.call(member, METHOD, &ports, CALL_TIMEOUT).await;
+            (member.id.to_string(), report.unwrap_or_default())
         });
         Reports(join_all(Vec::from_iter(calls)).await)
     }
@@ -113,15 +109,16 @@ impl Forwarder {
 impl Reports {
     /// An agent accepts a forwarded port's clients even if its program runs nowhere, and that is no response.
     fn without_port(&self, port: u16) -> Vec<String> {
-        let may_be_served = self.0.iter().any(|(_, report)| {
-            (report.as_ref()).is_none_or(|report| report.serving.contains(&port))
-        });
+        let may_be_served = self
+            .0
+            .iter()
+            .any(|(_, report)| report.serving.contains(&port));
         self.nodes(|report| !may_be_served || !report.accepting.contains(&port))
     }
 
     fn nodes(&self, is_wanted: impl Fn(&Report) -> bool) -> Vec<String> {
         let all = self.0.iter();
-        let wanted = all.filter(|(_, report)| report.as_ref().is_some_and(&is_wanted));
+        let wanted = all.filter(|(_, report)| is_wanted(report));
         wanted.map(|(node, _)| node.clone()).collect()
     }
 }
@@ -150,27 +147,18 @@ mod tests {
         }
     }
 
-    fn silent(first: Option<Report>, second: Report) -> Vec<String> {
-        let reports = vec![("n1".to_owned(), first), ("n2".to_owned(), Some(second))];
+    fn silent(first: Report, second: Report) -> Vec<String> {
+        let reports = vec![("n1".to_owned(), first), ("n2".to_owned(), second)];
         Reports(reports).without_port(PORT)
     }
 
     #[test]
     fn a_port_responds_where_it_is_accepted_if_some_node_serves_it() {
-        assert!(silent(Some(report(true, true)), report(true, false)).is_empty());
+        assert!(silent(report(true, true), report(true, false)).is_empty());
+        assert_eq!(silent(report(true, true), report(false, false)), ["n2"]);
         assert_eq!(
-            silent(Some(report(true, true)), report(false, false)),
-            ["n2"]
-        );
-        assert_eq!(
-            silent(Some(report(true, false)), report(true, false)),
+            silent(report(true, false), report(true, false)),
             ["n1", "n2"]
         );
-    }
-
-    #[test]
-    fn an_older_agent_may_serve_the_port_and_is_not_called_silent() {
-        assert!(silent(None, report(true, false)).is_empty());
-        assert_eq!(silent(None, report(false, false)), ["n2"]);
     }
 }

@@ -101,12 +101,11 @@ pub struct Proofs {
 struct Baseline {
     host: HostFacts,
     pages: Vec<Page>,
-    /// An earlier release sends none of the following.
-    missing_files: Option<BTreeSet<String>>,
+    missing_files: BTreeSet<String>,
     /// How long visitors should wait for the app to start.
-    trial_timeout: Option<Duration>,
+    trial_timeout: Duration,
     /// How long the requests for the pages have taken.
-    survey_time: Option<Duration>,
+    survey_time: Duration,
 }
 
 impl Proofs {
@@ -332,17 +331,17 @@ impl Proofs {
         let app = Visitor::of_app(&settings, &self.parts.supervisor.context.app);
         let began = Instant::now();
         let pages = app.survey().await?;
-        let survey_time = Some(began.elapsed());
+        let survey_time = began.elapsed();
         if pages.iter().all(|it| it.status >= 500) {
             return Err("all of its pages fail there".to_owned());
         }
         let host = self.host_facts(&settings).await?;
-        let missing_files = Some(self.missing_files().await?);
+        let missing_files = self.missing_files().await?;
         Ok(Baseline {
             host,
             pages,
             missing_files,
-            trial_timeout: Some(self.parts.supervisor.cold_trial_timeout()),
+            trial_timeout: self.parts.supervisor.cold_trial_timeout(),
             survey_time,
         })
     }

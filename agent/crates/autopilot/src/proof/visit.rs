@@ -45,11 +45,9 @@ impl Proofs {
         let missing = self.services().filter_map(|it| it.part().missing);
         let mut causes = Vec::from_iter(causes.into_iter().chain(missing).chain(differences));
         causes.extend(self.parts.site.ensure_server_runs().await.err());
-        if let Some(on_writer) = &baseline.missing_files {
-            match self.missing_files().await {
-                Ok(own) => causes.extend(own.difference(on_writer).cloned()),
-                Err(cause) => causes.push(cause),
-            }
+        match self.missing_files().await {
+            Ok(own) => causes.extend(own.difference(&baseline.missing_files).cloned()),
+            Err(cause) => causes.push(cause),
         }
         causes.extend(self.parts.forwarder.check_stores().await);
         if !causes.is_empty() {
@@ -132,9 +130,7 @@ impl Proofs {
     ) -> Result<(), Vec<String>> {
         let supervisor = &self.parts.supervisor;
         let app = Visitor::of_app(settings, &supervisor.context.app);
-        let limit = baseline
-            .trial_timeout
-            .map_or(START_MAX, |limit| limit.min(START_MAX));
+        let limit = baseline.trial_timeout.min(START_MAX);
         let began = Instant::now();
         let (service, cause) = match self.await_start(before, SETTLING_TIME, limit).await {
             // A page's own text says more than the status of a health check.
@@ -152,7 +148,7 @@ impl Proofs {
             }
             Err(failure) => failure,
             Ok(()) => {
-                let usual = baseline.survey_time.unwrap_or_default() * PAGES_FACTOR;
+                let usual = baseline.survey_time * PAGES_FACTOR;
                 let left = limit
                     .saturating_sub(began.elapsed())
                     .max(usual)

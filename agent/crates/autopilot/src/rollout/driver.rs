@@ -143,10 +143,8 @@ impl Rollouts {
         let status = self.parts.writer.status().status;
         if status.failover.fenced {
             let writer = self.member(&status.report.writer?)?;
-            match self.fitness(&writer).await {
-                Ok(fitness) if fitness.is_writer => {}
-                Err(error) if error.kind() == std::io::ErrorKind::Unsupported => {}
-                _ => return None,
+            if !self.fitness(&writer).await.ok()?.is_writer {
+                return None;
             }
         }
         Some(status.failover.term)

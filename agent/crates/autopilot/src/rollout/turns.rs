@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
@@ -211,21 +210,9 @@ impl Rollouts {
             };
         }
         let request = (&self.context().node, purpose);
-        let app = &member.metadata.app;
-        let reported = match self
-            .parts
-            .rpc
-            .call(member, PRESENCE, &request, ASK_TIMEOUT)
-            .await
-        {
-            Ok(presence) => presence,
-            // The node either responds again, or gossip gives it up.
-            Err(error) if error.kind() != ErrorKind::Unsupported => Presence::Returning,
-            // An earlier release only announces its app's health.
-            Err(_) if app.healthy => Presence::Serving,
-            Err(_) if app.hold.is_some() => Presence::Returning,
-            Err(_) => Presence::Absent,
-        };
+        let asking = self.parts.rpc.call(member, PRESENCE, &request, ASK_TIMEOUT);
+        // A silent node either responds again, or gossip gives it up.
+        let reported = asking.await.unwrap_or(Presence::Returning);
         if reported == Presence::Serving {
             self.confirm_serving(member).await
         } else {

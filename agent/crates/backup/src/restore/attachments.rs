@@ -143,25 +143,11 @@ impl Uploads<'_> {
         &self,
         archive: File,
         began: Instant,
-        output: &mut dyn Console,
     ) -> Result<FilesRestored, Error> {
-        const ELAPSED: &str = "elapsed_ms";
-        let copy = archive.try_clone().map_err(|it| Error::Failed(it.into()))?;
         let target = Target::new("/v1/directories/restore")
             .parameter("overwrite", "true")
-            .parameter(ELAPSED, &began.elapsed().as_millis().to_string());
-        match self.send_file(target, copy).await {
-            // An older agent refuses the parameter by name, and has no code for that.
-            Err(Error::Client(basic_agent_client::ClientError::Refused { refusal }))
-                if refusal.status() == 400 && refusal.to_string().contains(ELAPSED) =>
-            {
-                output.remark(
-                    "the running agent is older, so uploads during this rollback go to the trash too",
-                );
-                self.files(archive).await
-            }
-            outcome => outcome,
-        }
+            .parameter("elapsed_ms", &began.elapsed().as_millis().to_string());
+        self.send_file(target, archive).await
     }
 
     /// Saves and replaces the data in Redis.

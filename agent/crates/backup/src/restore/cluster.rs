@@ -129,7 +129,7 @@ impl<'a> Cluster<'a> {
             archive = Some(file).filter(|_| !self.receiver.directories.is_empty());
         }
         let source = format!("the state of {:.3}", state.moment);
-        let progress = Progress::begin(self.uploads.client, source, output).await?;
+        let progress = Progress::begin(self.uploads.client, source).await?;
         if archive.is_some() && (state.sqlite.is_some() || state.replay.has_server()) {
             // A killed command cannot say it afterwards.
             output.remark(
@@ -162,7 +162,7 @@ impl<'a> Cluster<'a> {
             report.note_database(restored?, output);
         }
         if let Some(archive) = archive {
-            let files = self.uploads.files_as_of(archive, began, output).await?;
+            let files = self.uploads.files_as_of(archive, began).await?;
             let deleted = files.deleted;
             report.note_files(files, output);
             output.remark(&format!(

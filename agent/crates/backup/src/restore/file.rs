@@ -195,7 +195,7 @@ impl FileRestore<'_> {
                     .unwrap_or_default()
                     .display()
             );
-            Progress::begin(self.client, source, output).await?
+            Progress::begin(self.client, source).await?
         } else {
             Progress::UNTRACKED
         };

@@ -4,7 +4,7 @@ use basic_agent_api_types::restore::{RestoreBegun, RestoreProgress};
 use basic_agent_client::{Client, ClientError, Target};
 use basic_sql::Code;
 
-use crate::{Console, Error};
+use crate::Error;
 
 const PATH: &str = "/v1/restore/unfinished";
 
@@ -24,32 +24,13 @@ impl<'a> Progress<'a> {
     };
 
     /// Call it before the first change.
-    pub(super) async fn begin(
-        client: &'a Client,
-        source: String,
-        output: &mut dyn Console,
-    ) -> Result<Self, Error> {
-        let mut request = RestoreBegun::default();
-        request.source = source;
-        match client
-            .put(
-                Target::new(PATH),
-                serde_json::json!(request).to_string().into(),
-            )
-            .await
-        {
-            Ok(response) => Ok(Self {
-                client: Some(client),
-                has_earlier: response.json::<RestoreProgress>()?.was_unfinished,
-            }),
-            Err(ClientError::Refused { refusal })
-                if matches!(refusal.status().as_u16(), 404 | 405) =>
-            {
-                output.remark("the running agent is older, and would not report it if this command did not finish; repeat it in that case");
-                Ok(Self::UNTRACKED)
-            }
-            Err(error) => Err(error.into()),
-        }
+    pub(super) async fn begin(client: &'a Client, source: String) -> Result<Self, Error> {
+        let body = serde_json::json!(RestoreBegun { source }).to_string();
+        let response = client.put(Target::new(PATH), body.into()).await?;
+        Ok(Self {
+            client: Some(client),
+            has_earlier: response.json::<RestoreProgress>()?.was_unfinished,
+        })
     }
 
     /// Passes on the outcome of the first change. If the agent has rejected that request, nothing is unfinished, unless the

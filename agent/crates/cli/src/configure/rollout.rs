@@ -318,8 +318,7 @@ impl<'a> Rollout<'a> {
         }
     }
 
-    /// `None` if the node takes no turn. An earlier release takes none, and a change of this node alone may be what makes
-    /// its peer port work.
+    /// `None` if the node takes no turn. A change of this node alone may be what makes its peer port work.
     fn call_about_turn<R: DeserializeOwned>(
         &self,
         node: &Node,
@@ -340,11 +339,7 @@ impl<'a> Rollout<'a> {
                 .flatten()
             {
                 Ok(response) => Ok(Some(response)),
-                Err(error)
-                    if error.kind() == io::ErrorKind::Unsupported || self.cluster.is_none() =>
-                {
-                    Ok(None)
-                }
+                Err(_) if self.cluster.is_none() => Ok(None),
                 Err(error) => Err(failure(error.to_string())),
             }
         })

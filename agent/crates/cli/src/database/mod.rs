@@ -348,15 +348,15 @@ impl Database {
             } => {
                 let mut status: DatabaseStatus = client.get(at(&[])).await?.json()?;
                 let mut target = at(&["writer"]);
-                // The app or the jobs may have a writer of their own. An older agent lacks the route.
+                // The app or the jobs may have a writer of their own.
                 if matches!(
                     status.report.mode,
                     Topology::NotConfigured | Topology::Shared
-                ) && let Ok(response) = client.get(Target::new("/v1/writer")).await
-                    && let Ok(WriterStatus { status: own, .. }) = response.json()
-                    && own.failover.fenced
-                {
-                    (status, target) = (own, Target::new("/v1/writer"));
+                ) {
+                    let own: WriterStatus = client.get(Target::new("/v1/writer")).await?.json()?;
+                    if own.status.failover.fenced {
+                        (status, target) = (own.status, Target::new("/v1/writer"));
+                    }
                 }
                 let Some(node) = node else {
                     return self.print(Writer(status), output);

@@ -48,7 +48,7 @@ pub struct JoinToken {
 pub enum Credential {
     /// A running node exchanges it for the secret.
     Invitation(Invitation),
-    /// Only 0.2.0 prints such a token. It is read so that a node can join a cluster that is not upgraded yet.
+    /// Upgrade from 0.2.0: only that release prints such a token. It is read so that a node can join a cluster that is not upgraded yet.
     Secret(PeerSecret),
 }
 

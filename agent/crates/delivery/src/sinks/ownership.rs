@@ -1,6 +1,6 @@
 //! Runs the sinks that this node owns.
 //!
-//! Each node announces the sinks that it can run. So an older agent, a node with other settings or one whose
+//! Each node announces the sinks that it can run. So a node with other settings or one whose
 //! database is down never owns a sink that it cannot serve.
 
 use std::collections::BTreeMap;

@@ -20,7 +20,8 @@ const SIGHTINGS_MAX: usize = 4;
 #[serde(default)]
 pub(crate) struct Ledger {
     pub(crate) containers: containers::Seen,
-    /// A file of each open place. Earlier releases have stored only this, and still read it.
+    /// A file of each open place. Only the files that earlier releases have stored have it.
+    #[serde(skip_serializing)]
     directories: BTreeMap<PathBuf, PathBuf>,
     /// No list is empty.
     open: BTreeMap<PathBuf, Vec<Sighting>>,
@@ -85,14 +86,7 @@ impl Ledger {
     }
 
     pub(super) fn to_file(&self) -> serde_json::Result<String> {
-        let first_files = self
-            .open_places()
-            .map(|(place, it)| (place.to_owned(), it.file.clone()));
-        let stored = Self {
-            directories: first_files.collect(),
-            ..self.clone()
-        };
-        serde_json::to_string(&stored)
+        serde_json::to_string(self)
     }
 
     /// The open place in which a file lies.

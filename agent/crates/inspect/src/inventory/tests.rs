@@ -146,7 +146,7 @@ fn an_open_place_is_reported_after_a_restart_until_it_is_replicated_or_gone() {
 }
 
 #[test]
-fn the_notes_of_an_earlier_release_are_read_and_kept_readable_for_it() {
+fn the_notes_of_an_earlier_release_are_read() {
     let disk = Disk::with(&["uploads/a.png"]);
     let top = disk.top.to_str().unwrap();
     let directories =
@@ -159,10 +159,8 @@ fn the_notes_of_an_earlier_release_are_read_and_kept_readable_for_it() {
     disk.report(&mut inventory, "logs/today", false);
     inventory.save();
     let stored: serde_json::Value = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
-    assert_eq!(
-        (&stored["directories"], stored["harmless"].is_object()),
-        (&directories, true)
-    );
+    assert!(stored["open"][format!("{top}/uploads")].is_array());
+    assert!(stored["harmless"].is_object());
 }
 
 #[test]

@@ -53,7 +53,7 @@ pub enum SplitError {
     #[error("the group {0} has no healthy server")]
     Unhealthy(String),
     /// This agent's proxy might ignore the split.
-    #[error("the agent {0} does not respond, or is too old to split traffic")]
+    #[error("the agent {0} does not respond")]
     Unsupported(String),
     /// The store failed.
     #[error(transparent)]

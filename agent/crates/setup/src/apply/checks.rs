@@ -34,7 +34,7 @@ pub(super) fn cluster(
     let survey = match block_on(contact.survey())? {
         Ok(survey) => survey,
         Err(error) => {
-            output.remark(&format!("warning: the firewall, the database's version and the free space are not checked, because the cluster's agent may be older than this one: {error}"));
+            output.remark(&format!("warning: the firewall, the database's version and the free space are not checked: {error}"));
             return Ok(Survey::default());
         }
     };

@@ -21,7 +21,7 @@ pub(super) fn show(request: &Request, output: &mut dyn Operator) -> Result<()> {
         });
     let differences = match compared {
         Ok(differences) => differences,
-        // The member is of an earlier release, or its app does not depend on its host.
+        // The member's app does not depend on its host.
         Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(()),
         Err(error) => {
             output.remark(&format!("warning: this host's packages and settings are not compared with the cluster's: {}", shown(&error.to_string())));

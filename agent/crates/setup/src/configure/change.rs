@@ -45,7 +45,7 @@ pub struct Change {
     pub(crate) replaced: Vec<PathBuf>,
     /// The further database server whose table the edits are.
     pub(crate) server: Option<NewServer>,
-    /// Unset by releases up to 0.2.0, in which a job without a user ran as root.
+    /// Unset in the changes that releases up to 0.2.0 have stored or sent, in which a job without a user ran as root.
     pub(crate) has_safe_defaults: bool,
     /// This copy is for the node on which the change was made.
     #[serde(skip)]

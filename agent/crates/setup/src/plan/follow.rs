@@ -211,7 +211,7 @@ fn copy_settings(plan: &mut Plan, choices: &Choices, purpose: Option<Purpose>) -
     plan.settings = choices
         .document()
         .map_err(|error| Error::Failed(error.to_string()))?;
-    // A directory for backups may be that host's own, and an older agent does not send the key.
+    // A directory for backups may be that host's own, and a bucket is of no use without its key.
     let shares_backups = plan.get("backup", "url").is_some() && !choices.files.is_empty();
     plan.settings.retain(|name, item| {
         let is_shared = !OWN_TABLES.contains(&name) && (name != "backup" || shares_backups);

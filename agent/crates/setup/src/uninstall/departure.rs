@@ -24,7 +24,7 @@ struct Departure {
     lose_writes: bool,
 }
 
-/// Why a node was not removed: it may have the only copy of acknowledged writes. An earlier release never refuses.
+/// Why a node was not removed: it may have the only copy of acknowledged writes.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Refusal {
     pub reason: String,

@@ -8,8 +8,7 @@
 //! The HTTP tunnel uses HTTP/2 for the same purpose. A query is so small that an HTTP/2 frame costs as much as the
 //! sharing saves.
 //!
-//! A connection begins as a call without arguments, so an agent that lacks the method refuses it. Each client then
-//! gets a connection of its own.
+//! A connection begins as a call without arguments, so an agent that is still starting refuses it.
 
 mod connection;
 mod output;
@@ -29,37 +28,28 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::{self, Handle};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tracing::debug;
 
 use self::connection::Connection;
 
-/// How long an agent that has refused the method is not asked again. It may be starting, or about to be upgraded.
-const REFUSAL_TIME: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Each thread has its own connection to a node and drives it, so a query never crosses threads.
 type Key = (runtime::Id, String, SocketAddr);
 
+/// Its lock is held while the connection is being opened.
+type Slot = tokio::sync::Mutex<Option<Arc<Connection>>>;
+
 struct Pool {
     shared: Connect,
-    own: Connect,
-    slots: Mutex<HashMap<Key, Arc<tokio::sync::Mutex<Slot>>>>,
+    slots: Mutex<HashMap<Key, Arc<Slot>>>,
 }
 
-#[derive(Default)]
-enum Slot {
-    #[default]
-    Empty,
-    Open(Arc<Connection>),
-    RefusedUntil(Instant),
-}
-
-/// Opens streams on connections from `shared`, which must lead to [`serve`]. `own` is the fallback for older agents.
-pub(crate) fn connect(shared: Connect, own: Connect) -> Connect {
+/// Opens streams on connections from `shared`, which must lead to [`serve`].
+pub(crate) fn connect(shared: Connect) -> Connect {
     let pool = Arc::new(Pool {
         shared,
-        own,
         slots: Mutex::default(),
     });
     Box::new(move |node, address| Arc::clone(&pool).open(node, address))
@@ -93,47 +83,38 @@ impl Pool {
         Box::pin(async move {
             let slot = self.slot((Handle::current().id(), node.clone(), address));
             let mut slot = slot.lock().await;
-            if !slot.is_current() {
-                *slot = self.negotiate(node.clone(), address).await?;
-            }
-            if let Slot::Open(connection) = &*slot {
-                return Ok(Box::new(connection.open()?) as Box<dyn Stream>);
-            }
-            drop(slot);
-            (self.own)(node, address).await
+            let connection = match slot.take().filter(|connection| !connection.has_ended()) {
+                Some(connection) => connection,
+                None => self.negotiate(node, address).await?,
+            };
+            Ok(Box::new(slot.insert(connection).open()?) as Box<dyn Stream>)
         })
     }
 
-    fn slot(&self, key: Key) -> Arc<tokio::sync::Mutex<Slot>> {
+    fn slot(&self, key: Key) -> Arc<Slot> {
+        let is_open = |slot: &Slot| {
+            slot.try_lock().is_ok_and(|slot| {
+                slot.as_ref()
+                    .is_some_and(|connection| !connection.has_ended())
+            })
+        };
         let mut slots = self.slots.lock();
-        slots.retain(|_, slot| {
-            Arc::strong_count(slot) > 1 || slot.try_lock().is_ok_and(|it| it.is_current())
-        });
+        slots.retain(|_, slot| Arc::strong_count(slot) > 1 || is_open(slot));
         Arc::clone(slots.entry(key).or_default())
     }
 
-    async fn negotiate(&self, node: String, address: SocketAddr) -> io::Result<Slot> {
+    async fn negotiate(&self, node: String, address: SocketAddr) -> io::Result<Arc<Connection>> {
         let mut socket = (self.shared)(node, address).await?;
         write(&mut socket, &()).await?;
-        if read::<Result<(), String>>(&mut socket).await?.is_err() {
-            return Ok(Slot::RefusedUntil(Instant::now() + REFUSAL_TIME));
-        }
+        read::<Result<(), String>>(&mut socket)
+            .await?
+            .map_err(io::Error::other)?;
         let connection = Connection::new();
         let running = Arc::clone(&connection).run(socket, drop);
         tokio::spawn(async move {
             let outcome = running.await;
             debug!(?outcome, %address, "the connection of this node's clients has ended");
         });
-        Ok(Slot::Open(connection))
-    }
-}
-
-impl Slot {
-    fn is_current(&self) -> bool {
-        match self {
-            Self::Empty => false,
-            Self::Open(connection) => !connection.has_ended(),
-            Self::RefusedUntil(time) => Instant::now() < *time,
-        }
+        Ok(connection)
     }
 }

@@ -49,9 +49,8 @@ impl Peers {
             });
             started.lock().push(tokio::spawn(serving).abort_handle());
         });
-        let own = connect_to(|_| panic!("a client has its own connection"));
         Self {
-            connect: connect(shared, own),
+            connect: connect(shared),
             accepted,
             servers,
         }
@@ -189,26 +188,21 @@ async fn a_stream_beyond_the_limit_is_closed() {
     round_trip(&mut peers.stream().await).await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn an_older_agent_gets_a_connection_for_each_client_and_is_asked_again_later() {
-    let [asked, connected] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
+#[tokio::test]
+async fn an_agent_that_has_refused_a_client_is_asked_again_for_the_next() {
+    let asked = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&asked);
-    let shared = connect_to(move |mut socket| {
+    let connect = connect(connect_to(move |mut socket| {
         counter.fetch_add(1, Relaxed);
         tokio::spawn(async move {
             read::<serde_json::Value>(&mut socket).await?;
             write(&mut socket, &Err::<(), _>("this agent does not serve it")).await
         });
-    });
-    let counter = Arc::clone(&connected);
-    let own = connect_to(move |_| {
-        counter.fetch_add(1, Relaxed);
-    });
-    let connect = connect(shared, own);
-    for expected in [(1, 1), (1, 2), (2, 3)] {
-        open(&connect).await;
-        assert_eq!((asked.load(Relaxed), connected.load(Relaxed)), expected);
-        tokio::time::advance(REFUSAL_TIME * 3 / 4).await;
+    }));
+    for expected in [1, 2] {
+        let opening = connect("n1".to_owned(), ([127, 0, 0, 1], 1).into());
+        assert!(soon(opening).await.is_err());
+        assert_eq!(asked.load(Relaxed), expected);
     }
 }
 

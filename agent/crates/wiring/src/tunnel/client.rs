@@ -116,11 +116,7 @@ impl PortTunnels {
         request.headers_mut().insert(PORT, port.into());
         let from = HeaderValue::try_from(from.to_string()).expect("an address is printable");
         request.headers_mut().insert(connection::CLIENT, from);
-        let (tunnel, headers) = client.request(request, &[]).await?;
-        if !headers.contains_key(PORT) {
-            let message = format!("the agent of {} is too old to forward ports", member.id);
-            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
-        }
+        let (tunnel, _) = client.request(request, &[]).await?;
         Ok(Box::new(tunnel))
     }
 }

@@ -41,8 +41,7 @@ pub(super) const MARKS: &str = "marks";
 /// Upgrade from 0.2.0: a node that has missed the change from `--public=proxy` to passthrough sends its visitors with this
 /// request header. They must be refused, because the web server would take them for local clients.
 pub(super) const ENTRANCE: &str = "entrance";
-/// A request header that asks for a forwarded port in place of the app. The response repeats it, because an older
-/// agent ignores it and connects to the app.
+/// A request header that asks for a forwarded port in place of the app.
 pub(super) const PORT: &str = "port";
 /// With [`PORT`]: the address of the client, from which the peer connects if it passes that port through.
 pub(super) const CLIENT: &str = "client";

@@ -59,7 +59,7 @@ const IDLE_TIMEOUT_RETIRING: Duration = Duration::from_millis(5500);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connects to the service of this node that has a forwarded port, for a client at that address.
-pub type LocalPorts = Arc<dyn Fn(u16, Option<IpAddr>) -> Connecting<'static> + Send + Sync>;
+pub type LocalPorts = Arc<dyn Fn(u16, IpAddr) -> Connecting<'static> + Send + Sync>;
 
 /// Gives other nodes' proxies access to the local app.
 pub struct Relay {
@@ -240,6 +240,7 @@ impl Relay {
         } else {
             IDLE_TIMEOUT_STOPPING
         };
+        // Upgrade from 0.2.0: that release drops the connection unless the response repeats the port.
         if let Some(port) = port {
             response.headers_mut().insert(PORT, port);
         }
@@ -279,7 +280,10 @@ impl Relay {
                     Err(io::Error::other("its web server has its own ports again"))
                 }
                 (None, _) => app.connect(version).await,
-                (Some(Some(port)), Some(ports)) => ports(port, client).await,
+                (Some(Some(port)), Some(ports)) => match client {
+                    Some(client) => ports(port, client).await,
+                    None => Err(io::Error::other("the request lacks the client's address")),
+                },
                 (Some(_), _) => Err(io::Error::other("it does not forward that port")),
             }
         };

@@ -89,7 +89,7 @@ pub(super) fn choose_successor(
             .map(|report| report.node.as_str())
     };
     let reason = |node: &str| match candidates.iter().find(|candidate| candidate.node == node) {
-        // An earlier release does not send its conditions.
+        // The node's conditions may not have arrived yet.
         Some(candidate) => candidate.reason.as_deref().unwrap_or(
             "its agent declines the role, and `basic-agent status` on its host says why",
         ),

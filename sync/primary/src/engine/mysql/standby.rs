@@ -110,7 +110,7 @@ impl Connection {
         self.stop_following().await?;
         self.create_account(lineage).await?;
         let config = &self.engine.config;
-        // An older agent has no account for standbys.
+        // The data that an older agent has stored has no account for standbys.
         let (user, password) = match lineage.password.as_str() {
             "" => (
                 config.endpoint().user,

@@ -29,7 +29,7 @@ const ATTRIBUTES: &str = "LOGIN REPLICATION NOSUPERUSER CONNECTION LIMIT -1 VALI
 /// What the clones of an engine share.
 #[derive(Default)]
 pub(super) struct Account {
-    /// Empty if the source has no such role, as under an older agent. The administrator then logs in.
+    /// Empty if the source has no such role, as in the data of an older agent. The administrator then logs in.
     pub(super) password: String,
     /// The role's row, as this agent has left it.
     row: Vec<String>,

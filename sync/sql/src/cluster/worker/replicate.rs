@@ -38,7 +38,7 @@ impl Policy {
         };
         self.writer = view.own.writer().filter(|_| !view.is_writer()).map(tables);
         (self.follows, self.quiet_period) = (!view.config.pauses_on_migrations, QUIET_PERIOD);
-        self.keyless = view.keyless_policy();
+        self.is_fenced = view.expects_fence();
     }
 }
 
@@ -350,11 +350,6 @@ impl Worker {
         let others = others
             .map(|node| Some(view.peers.get(node)?.vector.clone()))
             .collect();
-        let is_upgraded = view
-            .membership
-            .others
-            .keys()
-            .all(|node| view.peers.get(node).is_some_and(|peer| peer.is_upgraded));
         let (link, is_writer) = (view.link.clone(), view.own.open);
         let tolerance = if view.config.writes_anywhere {
             0
@@ -367,10 +362,7 @@ impl Worker {
         if let Err(error) = replica.find_left_out(now) {
             tracing::debug!(%error, "cannot list the server's events and sessions");
         }
-        if is_upgraded {
-            replica.note_upgraded()?;
-        }
-        replica.note_members()?;
+        replica.note_upgraded()?;
         replica.retry_objects()?;
         replica.scan(SCAN_BUDGET)?;
         replica.avoid_withheld_ids()?;

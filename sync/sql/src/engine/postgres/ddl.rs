@@ -277,7 +277,7 @@ pub(super) fn alter(from: &Table, to: &Table, phase: Phase, roles: &Roles) -> Op
                 sequence(old).map(|name| format!("ALTER SEQUENCE {name} INCREMENT BY {increment}")),
             );
         }
-        // The defaults are never restored, because an older agent reports no options.
+        // The defaults are never restored, because a schema that an older agent has stored has no options.
         if let Some((old, options)) = old.zip(column.sequence_options)
             && old.sequence_options != column.sequence_options
         {

@@ -3,11 +3,6 @@
 //! Their records are ordinary ones, under the keys of [`crate::multiset`]. No query finds a row by such
 //! a key, so the shadow stands in for the table. `capture` and `delete` keep the two equal, and
 //! `compare` checks that they are.
-//!
-//! Older agents do not know multisets. A node replicates a new table without a key only if every member's status
-//! has `multisets.is_known`; the head's `knows_multisets` remembers that while a member is unreachable. With a
-//! link, the other cluster's position must have `knows_multisets` too. An older agent that joins or links later
-//! refuses the table with `schema-conflict`.
 
 mod capture;
 mod compare;
@@ -21,20 +16,8 @@ pub(super) use delete::Deletions;
 
 use super::Replica;
 use super::delta::Header;
-use crate::engine::Mode;
 use crate::error::{Code, Error, Result};
 use crate::schema::{Catalog, Skip, Table};
-
-/// What the cluster allows for tables without a key.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct KeylessPolicy {
-    /// The cluster has a fenced writer, or is about to elect one.
-    pub(crate) is_fenced: bool,
-    /// Whether every member's agent knows multisets. `None` while one is unreachable.
-    pub(crate) members_know: Option<bool>,
-    /// The cluster is linked to one that may not know them.
-    pub(crate) awaits_link: bool,
-}
 
 /// By label, whether a table without a key is to be replicated, whatever the schema says so far.
 pub(super) type Expected = BTreeMap<String, bool>;
@@ -52,24 +35,7 @@ impl Header {
 impl Replica {
     /// Whether a new table without a key is replicated.
     pub(crate) fn starts_multisets(&self) -> bool {
-        let policy = self.policy.keyless;
-        policy.is_fenced
-            && !policy.awaits_link
-            && (self.head.is_upgraded || self.head.lineage.is_none())
-            && policy.members_know.unwrap_or(self.head.knows_multisets)
-    }
-
-    /// Remembers what the members know, for the times when one is unreachable.
-    pub(crate) fn note_members(&mut self) -> Result<()> {
-        match self.policy.keyless.members_know {
-            Some(know) if know != self.head.knows_multisets => {
-                self.transaction(Mode::Capture, |this| {
-                    this.head.knows_multisets = know;
-                    Ok(())
-                })
-            }
-            _ => Ok(()),
-        }
+        self.policy.is_fenced && (self.head.is_upgraded || self.head.lineage.is_none())
     }
 
     /// The tables that could be replicated as multisets, but are not.
@@ -125,7 +91,7 @@ impl Replica {
 
     /// A table stays replicated when the cluster gives up its fenced writer.
     pub(super) fn unfenced_multisets(&self) -> impl Iterator<Item = Error> {
-        let is_unfenced = !self.policy.keyless.is_fenced && !self.config.shared;
+        let is_unfenced = !self.policy.is_fenced && !self.config.shared;
         let tables = self.catalog.replicable();
         tables
             .filter(move |table| is_unfenced && table.is_keyless())

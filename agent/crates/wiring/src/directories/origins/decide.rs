@@ -21,7 +21,7 @@ pub(super) struct Tenure {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Source {
     pub(super) node: String,
-    /// When its tenure began. An earlier release does not report that.
+    /// When its tenure began. It is unknown, and stored so, for a source with 0.2.0.
     pub(super) since: Option<SystemTime>,
 }
 
@@ -62,7 +62,7 @@ pub(super) struct Report {
 pub(super) struct Poll {
     /// Includes this node's.
     pub(super) reports: BTreeMap<String, Report>,
-    /// The serving nodes that run an earlier release.
+    /// Upgrade from 0.2.0: the serving nodes of that release, which report no origins but can be a source.
     pub(super) outdated: BTreeSet<String>,
     /// The nodes that gave no report, and were stopped gracefully or are starting.
     pub(super) expected: BTreeSet<String>,
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_of_an_earlier_release_is_the_source_but_a_silent_one_is_not() {
+    fn a_writer_of_0_2_0_is_the_source_but_a_silent_one_is_not() {
         let mut poll = poll(restarted(None), Report::default());
         poll.writer = Some("c".to_owned());
         assert_eq!(source(&poll), None);
