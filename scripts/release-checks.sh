@@ -61,7 +61,7 @@ release() {
     [[ -n $resume && -e $results ]] || : >"$results"
     # A build of each older release would take too long. The fixtures of scripts/test cover their data.
     RELEASED_AGENT=${NEWEST_RELEASED_AGENT:-} build_release e855312c
-    export {,PREVIOUS_,LAST_,PRE_JOURNAL_,NEWEST_}RELEASED_AGENT="$released"
+    export {,PRE_JOURNAL_,NEWEST_}RELEASED_AGENT="$released"
     build_binaries
     # With this variable, a line does not call cargo, and so does not wait for its lock.
     export BASIC_CLUSTER_BINARIES=${BASIC_CLUSTER_BINARIES:-$target/debug}

@@ -58,7 +58,7 @@ class Rows(NoDatabase):
 
 
 class FencedRows(Rows):
-    """For tests of faults. The previous release fences the writer only with `require_majority`."""
+    """For tests of faults. 0.2.0 fences the writer only with `require_majority`."""
 
     def __init__(self, node):
         super().__init__(node)

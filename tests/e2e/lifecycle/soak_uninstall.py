@@ -100,16 +100,27 @@ def test_init_takes_up_the_kept_settings(engine, directory):
         assert_plain_server_has(second, {"a", "b", "c"})
 
 
+def mount_release(host, variable):
+    shutil.copy(os.environ[variable], host.path(f"/var/{variable}"))
+    host.sh(f"mount --bind /var/{variable} /usr/bin/basic-agent")
+
+
 @pytest.mark.parametrize("release", ["PRE_JOURNAL_RELEASED_AGENT", "RELEASED_AGENT"])
 def test_a_cluster_that_a_release_has_set_up(engine, directory, release):
     with servers(directory, engine, 2) as stack:
         first, second = stack.hosts
         before = snapshot(first)
         for host in stack.hosts:
-            shutil.copy(os.environ[release], host.path("/var/released"))
-            host.sh("mount --bind /var/released /usr/bin/basic-agent")
+            mount_release(host, release)
         stack.form_cluster()
         place_orders(second, "a")
+        if release != "RELEASED_AGENT":
+            # An older release upgrades through the last one.
+            for host in second, first:
+                host.sh("umount --lazy /usr/bin/basic-agent")
+                mount_release(host, "RELEASED_AGENT")
+                host.sh("systemctl restart basic-agent")
+                stack.wait_well(is_upgrading=True)
         for host in second, first:
             host.sh("umount --lazy /usr/bin/basic-agent; systemctl restart basic-agent")
             stack.wait_well(is_upgrading=host is not first)
