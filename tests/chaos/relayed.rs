@@ -64,7 +64,12 @@ async fn a_loopback_only_server_takes_requests_until_it_dies() {
     let expected = format!("the agent of n2 at {}", world.layout(2).peer());
     assert!(endpoints.contains(&expected), "{endpoints}");
     // These describe the machine that runs the test.
-    let ignored = ["stalled", "disk-nearly-full", "file-limit"];
+    let ignored = [
+        "stalled",
+        "disk-nearly-full",
+        "file-limit",
+        "file-limit-low",
+    ];
     for finding in status["findings"].as_array().unwrap() {
         let code = finding["code"].as_str().unwrap();
         assert!(ignored.contains(&code), "{finding}");

@@ -130,7 +130,7 @@ async fn a_node_an_hour_ahead_wins_no_conflict_and_refuses_writes_until_correcte
     .unwrap();
     wait_for_value(&cluster, 1, document, &ahead).await;
     assert_eq!(status["sync"]["dated_ahead"][0]["key"], "u1", "{status}");
-    assert!(!finds(&status, "clock-off", "refuses writes"), "{status}");
+    assert!(!finds(&status, "clock-ahead", "refuses writes"), "{status}");
     put(&client, &cluster.api(1, document), &later).await;
     wait_for_value(&cluster, 3, document, &later).await;
 
@@ -144,7 +144,7 @@ async fn a_node_an_hour_ahead_wins_no_conflict_and_refuses_writes_until_correcte
     wait_for_status(&cluster, 3, "to refuse writes", refusing).await;
     for node in 1..=3 {
         wait_for_status(&cluster, node, "to say so", |status| {
-            finds(status, "clock-off", "refuses writes")
+            finds(status, "clock-ahead", "refuses writes")
         })
         .await;
     }
@@ -166,7 +166,7 @@ async fn a_node_an_hour_ahead_wins_no_conflict_and_refuses_writes_until_correcte
     for node in 1..=3 {
         wait_for_value(&cluster, node, document, &right).await;
         wait_for_status(&cluster, node, "to find no clock off", |status| {
-            !finds(status, "clock-off", "")
+            !finds(status, "clock-off", "") && !finds(status, "clock-ahead", "")
         })
         .await;
     }

@@ -114,7 +114,7 @@ async fn advertising_the_address_of_another_node_is_detected() {
     });
     let _nodes = [1, 2].map(|node| Node::start(cluster.binaries(), cluster.node(node)).unwrap());
     // Its peers send their replies to the wrong address.
-    wait_for_finding(&cluster, 2, &["alone", "not-reached"]).await;
+    wait_for_finding(&cluster, 2, &["alone", "seed-is-self", "not-reached"]).await;
     status(&cluster, 2, 1).await;
     let (output, report) = doctor(&cluster, 2).await;
     assert_eq!(output.code, Some(1), "{report:#}");

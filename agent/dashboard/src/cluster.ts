@@ -35,7 +35,6 @@ export interface Member {
 
 export interface Finding {
   severity: string;
-  code: string;
   kind: string;
   node?: string;
   subject?: string;

@@ -33,7 +33,7 @@ _cursor = itertools.count(os.getpid() * 97)
 MIB = 1 << 20
 NGINX = shutil.which("nginx") or "/usr/sbin/nginx"
 # These findings describe the machine that runs the test.
-MACHINE_FINDINGS = ("stalled", "disk-nearly-full", "file-limit")
+MACHINE_FINDINGS = ("stalled", "disk-nearly-full", "file-limit", "file-limit-low")
 
 
 def free_ports(count=1):

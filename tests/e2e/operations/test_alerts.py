@@ -141,10 +141,10 @@ def test_thresholds_durations_silences_and_reload(agents, receiver):
         first.cli(command.removeprefix("basic-agent"), "--help")
 
 
-def test_a_silence_and_a_rule_of_one_kind_spare_the_others_of_its_code(agents, receiver):
+def test_a_silence_and_a_rule_of_one_kind_spare_the_others_of_its_group(agents, receiver):
     def sent():
         alerts = received(receiver, "/")
-        decisions = [each for each in alerts if each["name"] == "operator-decision"]
+        decisions = [each for each in alerts if each["name"] in ("member-drained", "member-weight-zero")]
         return [(each["kind"], each["severity"]) for each in decisions]
 
     first, second, _ = agents
@@ -155,8 +155,7 @@ def test_a_silence_and_a_rule_of_one_kind_spare_the_others_of_its_code(agents, r
     assert 'did you mean "member-drained"?' in refusal
     silence = json.loads(first.cli("alerts silence member-drained --json"))
     first.cli("drain n2")
-    wait(lambda: "silenced: operator-decision on n2" in second.cli("alerts"))
-    assert "kind: member-drained" in second.cli("alerts")
+    wait(lambda: "silenced: member-drained on n2" in second.cli("alerts"))
     first.cli("weight n3 0")
     wait(lambda: sent() == [("member-weight-zero", "error")])
     assert "kind      member-drained" in first.cli("status", code=None)

@@ -115,7 +115,7 @@ def test_secrets_escapes_and_broken_lines(agents):
     assert "\x1b" not in node.cli("logs")
     assert not any(b"hunter2" in file.read_bytes() for file in node.data.glob("logs/*/*"))
     assert metric(node, "log_lines_truncated") == metric(node, "log_lines_invalid") == 1
-    assert "absent.log" in wait_finding(node, "logs-lost")["fact"]
+    assert "absent.log" in wait_finding(node, "log-file-unreadable")["fact"]
     for query in ({"grep": "("}, {"grep": "(a{999}){999}"}, {"after": "x"}, {"since": "x"}):
         search(node, **query).expect(400)
     assert node.cli("logs --grep (", code=None) == "error: invalid grep pattern: unclosed group\n"

@@ -92,7 +92,7 @@ def test_the_app_and_the_jobs_run_on_one_node_at_a_time(hosts, directory):
     def no_findings():
         for host in hosts:
             # These describe the machine that runs the test.
-            ignored = ("stalled", "disk-nearly-full", "file-limit")
+            ignored = ("stalled", "disk-nearly-full", "file-limit", "file-limit-low")
             assert [each for each in host.findings() if each["code"] not in ignored] == []
 
     hosts.start()
@@ -104,8 +104,7 @@ def test_the_app_and_the_jobs_run_on_one_node_at_a_time(hosts, directory):
 
     assert third.cli("jobs run report") == f"started on {first.name}\n"
     [finding] = wait(lambda: [f for f in first.findings() if "job report" in str(f)] or False)
-    assert finding["code"] == "app-not-running" and "code 7" in finding["cause"]
-    assert finding["kind"] == "job-failed"
+    assert finding["code"] == finding["kind"] == "job-failed" and "code 7" in finding["cause"]
     assert f"the job report failed (reported by {first.name})" in third.cli("status", code=None)
     assert "basic_agent_jobs_failing 1" in first.get("/metrics").text
     wait(lambda: "failed (code 7)" in third.cli("jobs history report"))

@@ -93,7 +93,7 @@ def test_validation_is_repeated_once_the_last_node_has_the_domain(agents, author
     authority.nodes = [second]
     start_site(authority, [first, second])
     failure(first, WWW, "validation failed")
-    assert finding(first, "settings-not-applied", f"domain {WWW}")["kind"] == "domain-not-served"
+    finding(first, ["domain-not-served"], f"domain {WWW}")
     second.agent.kill()
     second.settings["proxy"].update(domains=[WWW], http_listen=http_listen)
     began = time.monotonic()

@@ -135,8 +135,7 @@ def test_an_own_certificate_is_watched_and_serves_until_the_first_order(agents, 
     start_site(authority, [node])
     own = ssl.PEM_cert_to_DER_cert(cert.read_text())
     assert presented(node.proxy, WWW) == own
-    assert finding(node, "token-expiring", subject)["severity"] == "warning"
-    assert finding(node, "token-expiring", subject)["kind"] == "certificate-expiring"
+    assert finding(node, ["certificate-expiring"], subject)["severity"] == "warning"
     assert check(node, "client certificate")["verdict"] == "warning"
     assert round((expiry_metric(node, "[proxy] tls_cert") - time.time()) / 86400) == 5
 
@@ -150,8 +149,7 @@ def test_an_own_certificate_is_watched_and_serves_until_the_first_order(agents, 
     authority.refusal = lambda _: None
     node.cli("certificates --renew", WWW)
     assert served(authority, [node], WWW) != own
-    wait(lambda: finding(node, "token-expiring", subject)["severity"] == "error")
-    assert finding(node, "token-expiring", subject)["kind"] == "certificate-expired"
+    assert finding(node, ["certificate-expired"], subject)["severity"] == "error"
     assert presented(node.proxy, SHOP) == ssl.PEM_cert_to_DER_cert(cert.read_text())
 
 
@@ -190,7 +188,7 @@ def test_browsers_get_a_page_and_maintenance_closes_every_proxy(agents, director
     assert "<h1>" in run(
         "curl", "-s", "--noproxy", "*", "--http2-prior-knowledge", "-H", accept, url
     )
-    assert finding(second, "operator-decision", "maintenance")["kind"] == "maintenance-mode"
+    finding(second, ["maintenance-mode"], "maintenance")
     assert "upgrade" in first.cli("audit")
 
     own = directory / "error.html"

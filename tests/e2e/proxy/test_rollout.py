@@ -110,8 +110,7 @@ def test_reload_changes_open_connections_without_dropping_them(agents, apps):
             app.release.clear()
         wait(lambda: "/up" in app.paths)
         assert "latency" in node.cli("proxy")
-        assert "[proxy] workers" in findings(node, "settings-not-applied")
-        assert "restart-required" in findings(node, "settings-not-applied")
+        assert "[proxy] workers" in findings(node, "restart-required")
         assert 'route="/held"' in node.get("/metrics").text
 
         del node.settings['routes."/held"']
@@ -136,7 +135,7 @@ def test_bad_file_changes_nothing(agents, apps):
 
     def rejected(words):
         assert words in request(node.api, "/v1/settings/reload", {}).text
-        assert words in findings(node, "settings-not-applied")
+        assert words in findings(node, "settings-invalid")
         assert node.get("/v1/status").json()["proxy"]["strategy"] == "round-robin"
         request(node.proxy, "/").expect(200)
 
@@ -155,7 +154,7 @@ def test_bad_file_changes_nothing(agents, apps):
     node.config.unlink()
     node.config.write_text("\ufeff# 配置\n" + good, newline="\r\n")
     assert node.cli("reload") == "applied: [proxy] strategy\n"
-    assert findings(node, "settings-not-applied") == "[]"
+    assert findings(node, "settings-invalid") == findings(node, "restart-required") == "[]"
 
 
 def test_cluster_wide_settings(agents, apps):
@@ -220,7 +219,7 @@ def test_bad_group_is_rolled_back(agents, apps):
             assert time.monotonic() - began < 10 or "health" in fault
         wait(lambda: migration(second, state="aborted", percent=0, unconfirmed=[]))
         assert all("n3" not in node.rotation("/") for node in agents)
-        assert reason in findings(first, "migration")
+        assert reason in findings(first, "migration-rolled-back")
 
 
 @pytest.mark.soak
@@ -299,7 +298,7 @@ def test_one_server_becomes_a_cluster_and_one_server_again(cluster):
         old.cli("migrate status --wait")
     assert "n1" not in old.rotation()
     assert old.register("during").expect(200).node == "n1"
-    assert "still receives writes" in findings(old, "migration")
+    assert "still receives writes" in findings(old, "split-excludes-writer")
     old.cli("handover n2")
     wait(lambda: cluster.roles()[0] is new[0])
     assert old.register("after").expect(200).node == "n2"

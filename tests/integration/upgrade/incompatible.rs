@@ -84,7 +84,7 @@ async fn a_node_is_not_ready_while_a_member_without_a_common_version_runs() {
         .json();
     assert_eq!(status["sync"]["caught_up"], false);
     let reason = "no common replication protocol version: n1 needs at least 999";
-    for code in ["replication-broken", "catching-up"] {
+    for code in ["versions-incompatible", "catching-up"] {
         let mut findings = status["findings"].as_array().unwrap().iter();
         let finding = findings
             .find(|finding| finding["code"] == code)

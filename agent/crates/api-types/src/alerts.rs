@@ -20,10 +20,13 @@ pub enum AlertState {
 /// One problem, however many nodes report it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Alert {
-    /// A hash of name, severity, node and subject. If alerts of several kinds share those, the later ones have a suffix.
+    /// A hash of name, severity, node and subject.
     pub id: String,
-    /// A finding's code or a rule's name.
+    /// A finding's kind or a threshold's name.
     pub name: String,
+    /// The same as `name`.
+    #[serde(default)]
+    pub kind: String,
     pub severity: Severity,
     pub state: AlertState,
     /// The node concerned.
@@ -60,7 +63,7 @@ pub struct Silence {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewSilence {
-    /// Only alerts of this name or kind.
+    /// Only alerts of this name or group.
     pub name: Option<String>,
     /// Only alerts about this node.
     pub node: Option<String>,

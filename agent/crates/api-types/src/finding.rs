@@ -1,11 +1,11 @@
 //! Findings: what needs attention, with cause, evidence and next step.
 
-use std::fmt;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+pub use crate::finding_kind::Kind;
 use crate::rfc3339;
 
 /// How urgent a finding is.
@@ -19,149 +19,17 @@ pub enum Severity {
     Warning,
 }
 
-/// What a finding is about, the more urgent first. Several kinds of problem can share a code.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum Code {
-    /// Two processes have one node id.
-    IdentityConflict,
-    /// The disk under the data directory does not respond.
-    DiskStuck,
-    /// The last write failed for lack of space.
-    DiskFull,
-    /// The last write failed on the disk.
-    DiskFailed,
-    /// Data in this node's store failed its checksum.
-    StoreCorrupt,
-    /// The disk under the data directory is full, or nearly.
-    DiskNearlyFull,
-    /// An agent with another secret, or of another cluster, speaks to this one.
-    StrangeAgent,
-    /// A member's heartbeats have stopped.
-    MemberFailed,
-    /// A supervised app failed too often and is no longer restarted.
-    AppCrashLoop,
-    /// A supervised app is waiting to be launched.
-    AppNotRunning,
-    /// An app is not healthy.
-    AppUnhealthy,
-    /// Another service responds at an app's address.
-    AppMistaken,
-    /// A member's app cannot be reached from here.
-    AppUnreachable,
-    /// A member has no address that requests may go to.
-    NoEndpoint,
-    /// A node's SQL database has a problem.
-    Database,
-    /// Another member refuses writes.
-    WritesRefused,
-    /// This node could not apply a shared file.
-    ConfigNotApplied,
-    /// A shared file has concurrent edits.
-    ConfigConflict,
-    /// The release of a shared file was aborted automatically.
-    ConfigAborted,
-    /// Data does not reach a member.
-    ReplicationBroken,
-    /// Nodes hold different data.
-    DataDiffers,
-    /// A member's data belongs to a cluster with a history of its own.
-    ReplicaForeign,
-    /// A member has missed garbage-collected deletions.
-    ReplicaStale,
-    /// A member was absent for too long and is fenced.
-    ReplicaFenced,
-    /// This node is installing a snapshot.
-    Filling,
-    /// Quarantined writes await a decision.
-    WritesExported,
-    /// The version vector is nearing its size limit.
-    StartsTooMany,
-    /// The list of replicas is full or nearly full.
-    CopiesTooMany,
-    /// Absent members prevent the collection of tombstones.
-    DeletionsKept,
-    /// A clock is off.
-    ClockOff,
-    /// Writes came with dates far ahead.
-    DatedAhead,
-    /// Other nodes do not reach this one.
-    NotReached,
-    /// No other member was found.
-    Alone,
-    /// A seed does not respond, or its name does not resolve.
-    SeedSilent,
-    /// This agent gets too little CPU time.
-    Stalled,
-    /// The limit of open files is nearly reached, or too low.
-    FileLimit,
-    /// This node is still catching up.
-    CatchingUp,
-    /// A member's heartbeats are late.
-    MemberSuspect,
-    /// A member was removed and still runs.
-    RemovedStillRuns,
-    /// A member is out of rotation by an operator's decision.
-    OperatorDecision,
-    /// A migration was rolled back or is waiting, or a traffic split cannot be honoured.
-    Migration,
-    /// Changed settings are invalid or need a restart.
-    SettingsNotApplied,
-    /// Not all members use the same key.
-    KeysDiffer,
-    /// A scheduled backup failed.
-    BackupFailed,
-    /// The load calls for more nodes.
-    TooFewNodes,
-    /// An access token expires within three days.
-    TokenExpiring,
-    /// A tenant's write exceeded its quota.
-    TenantQuota,
-    /// The list of members cannot be saved.
-    RosterLost,
-    /// Events are not kept on disk.
-    JournalLost,
-    /// Log lines cannot be read or stored.
-    LogsLost,
-    /// Spans do not reach the collector.
-    TracesLost,
-    /// A receiver does not accept alert notifications.
-    AlertReceiverFails,
-    /// An event hook fails.
-    HookFails,
-    /// A sink cannot deliver.
-    SinkFailing,
-    /// A sink has dead letters.
-    SinkDeadLetters,
-    /// A receiver differs from its source, or could not be read back.
-    SinkInconsistent,
-    /// Nodes have different settings for a sink.
-    SinkSettingsDiffer,
-    /// A link to another cluster has no connection.
-    LinkDown,
-    /// A link transfers nothing, because of an operator or a fault.
-    LinkPaused,
-    /// A linked cluster is far behind.
-    LinkLagging,
-    /// A code that only a newer agent knows.
-    #[serde(other)]
-    Unknown,
-}
-
-impl fmt::Display for Code {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
-
 /// One thing that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct Finding {
     /// How urgent it is.
     pub severity: Severity,
-    /// A stable name for programs.
-    pub code: Code,
+    /// The stable name of the problem. Newer agents add kinds.
+    #[schema(example = "certificate-expiring")]
+    pub kind: String,
+    /// The same as `kind`.
+    pub code: String,
     /// The member that it is about, if it is about one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
@@ -183,24 +51,34 @@ pub struct Finding {
 
 impl Default for Finding {
     fn default() -> Self {
-        Self::warning(Code::Unknown, "")
+        Self::named(Severity::Warning, "", "")
     }
 }
 
 impl Finding {
     /// Something does not work.
-    pub fn error(code: Code, fact: impl Into<String>) -> Self {
-        Self::new(Severity::Error, code, fact)
+    pub fn error(kind: Kind, fact: impl Into<String>) -> Self {
+        Self::new(Severity::Error, kind, fact)
     }
 
     /// Something works but needs attention.
-    pub fn warning(code: Code, fact: impl Into<String>) -> Self {
-        Self::new(Severity::Warning, code, fact)
+    pub fn warning(kind: Kind, fact: impl Into<String>) -> Self {
+        Self::new(Severity::Warning, kind, fact)
     }
 
     /// Whether its severity is `error`.
     pub fn is_error(&self) -> bool {
         self.severity == Severity::Error
+    }
+
+    /// Whether it has this kind.
+    pub fn is(&self, kind: Kind) -> bool {
+        Kind::named(&self.kind) == Some(kind)
+    }
+
+    /// The [family](Kind::family) of its kind, if this version knows the kind.
+    pub fn family(&self) -> Option<Kind> {
+        Kind::named(&self.kind).map(Kind::family)
     }
 
     /// Sets the node concerned.
@@ -252,10 +130,16 @@ impl Finding {
     }
 
     /// A finding without cause, evidence or next step.
-    pub fn new(severity: Severity, code: Code, fact: impl Into<String>) -> Self {
+    pub fn new(severity: Severity, kind: Kind, fact: impl Into<String>) -> Self {
+        Self::named(severity, &kind.to_string(), fact)
+    }
+
+    /// A finding whose kind is no [`Kind`], such as the name of a threshold.
+    pub fn named(severity: Severity, kind: &str, fact: impl Into<String>) -> Self {
         Self {
             severity,
-            code,
+            kind: kind.to_owned(),
+            code: kind.to_owned(),
             node: None,
             subject: None,
             fact: fact.into(),
@@ -264,5 +148,26 @@ impl Finding {
             evidence: String::new(),
             next: String::new(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_code_is_the_kind() {
+        let sent = json!(Finding::warning(Kind::CertificateExpiring, "soon"));
+        assert_eq!(sent["kind"], "certificate-expiring");
+        assert_eq!(sent["code"], "certificate-expiring");
+    }
+
+    #[test]
+    fn an_unknown_kind_passes_through() {
+        let finding: Finding = from_value(json!({"kind": "new"})).unwrap();
+        assert_eq!(finding.family(), None);
+        assert_eq!(json!(finding)["kind"], "new");
     }
 }

@@ -1,29 +1,29 @@
-//! The kinds of findings: one name for each problem, and the released code that it is reported under.
+//! The kinds of findings: one name for each problem.
 //!
-//! The set of codes is closed, so a new problem gets a kind here and a row in `agent/docs/runbook.md`.
+//! A new problem gets a kind here and a row in `agent/docs/runbook.md`.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::finding::Code;
-
-/// Each entry is a code, which is also a kind, and then the other kinds that are reported under it.
+/// Each entry is a family: a kind, and then the kinds that are related to it.
 macro_rules! kinds {
-    ($($code:ident $(: $($kind:ident),+)?;)+) => {
-        /// A problem that this version detects. The runbook describes each.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    ($($first:ident $(: $($related:ident),+)?;)+) => {
+        /// A problem that this version detects, the more urgent first. The runbook describes each.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         #[serde(rename_all = "kebab-case")]
         pub enum Kind {
-            $($code, $($($kind,)+)?)+
+            $($first, $($($related,)+)?)+
         }
 
         impl Kind {
-            pub const ALL: &[Self] = &[$(Self::$code, $($(Self::$kind,)+)?)+];
+            pub const ALL: &[Self] = &[$(Self::$first, $($(Self::$related,)+)?)+];
 
-            pub fn code(self) -> Code {
+            /// The first kind of its family. One fault can move between the kinds of a family, as when
+            /// an app that keeps exiting is in turn starting and not running.
+            pub fn family(self) -> Self {
                 match self {
-                    $(Self::$code $($(| Self::$kind)+)? => Code::$code,)+
+                    $(Self::$first $($(| Self::$related)+)? => Self::$first,)+
                 }
             }
         }
@@ -40,10 +40,19 @@ kinds! {
     StrangeAgent: AddressTaken, OldIncarnation;
     MemberFailed: AgentStopped;
     AppCrashLoop;
-    AppNotRunning: AppAwaitsFile, AppStarting, ServiceFailing, UnitMissing, ContainerUnavailable, JobFailed, JobMissed;
+    AppNotRunning: AppAwaitsFile, AppStarting, ServiceFailing, UnitMissing, ContainerUnavailable;
+    JobFailed: JobMissed;
     AppUnhealthy: SiteDown, HealthCheckFailing, FrontPageDiverted, AppErrors, ServiceUnhealthy, ServerUnhealthy, ServerUnprobed;
-    AppMistaken: AppCodeDiffers, HostDiffers, MirrorFailed, MirrorDiverged, MirrorIncomplete, AppOutdated, AppOnStandby, UnitEnabled, ContainerRepaired, StandbyUnproven, AppChangedByHand, DeploymentFailed;
-    AppUnreachable: AddressOnOneHost, PortTaken, PortOpened, PassthroughInactive, WebServerDown, NameLeadsNowhere, NameHasOneNode, StoreUnreachable;
+    AppMistaken;
+    AppCodeDiffers: AppOutdated, AppChangedByHand;
+    HostDiffers;
+    MirrorFailed: MirrorDiverged, MirrorIncomplete;
+    AppOnStandby: UnitEnabled, ContainerRepaired;
+    StandbyUnproven;
+    DeploymentFailed;
+    AppUnreachable;
+    AddressOnOneHost: PortTaken, PortOpened, PassthroughInactive, WebServerDown, StoreUnreachable;
+    NameLeadsNowhere: NameHasOneNode;
     NoEndpoint: AllWeightsZero, ServerUnresolved;
     Database:
         DatabaseConnection, DatabaseAuthentication, DatabasePrivilege, DatabaseReadOnly, DatabaseFull,
@@ -52,20 +61,22 @@ kinds! {
         DatabaseIds, DatabaseMissingObjects, DatabaseConflicts, DatabasePeer, DatabaseNoWriter,
         DatabaseUnacknowledged, DatabaseCollision, DatabaseRedundancy, DatabaseIsolated, DatabaseServer,
         DatabaseAdvice, DatabaseDisplaced, DatabaseInvalid, DatabaseNotFound, SqliteUnwritable,
-        OnlyWitnesses,
-        RedisConnection, RedisAuthentication, RedisFull, RedisBusy, RedisPeer, RedisNoWriter,
-        RedisRedundancy, RedisServer, RedisAdvice, RedisDisplaced, RedisInvalid,
-        WriterMissing, WriterRedundancy, WriterIneligible;
+        OnlyWitnesses;
+    RedisConnection:
+        RedisAuthentication, RedisFull, RedisBusy, RedisPeer, RedisNoWriter,
+        RedisRedundancy, RedisServer, RedisAdvice, RedisDisplaced, RedisInvalid;
+    WriterMissing: WriterRedundancy, WriterIneligible;
     WritesRefused: SiteReplaced;
     ConfigNotApplied;
     ConfigConflict: ConfigEdited;
     ConfigAborted;
-    ReplicationBroken:
-        VersionsIncompatible, DirectoryUnavailable, DirectoryIndex, DirectoryUnwritable, DirectoryUnreadable,
-        DirectoryUnwatched, DirectoryPeer, DirectoryIncomplete;
-    DataDiffers:
-        StateNotReplicated, AppExpectsOneCopy, TaskUnmanaged, DirectoryConflicts, DirectorySpecial,
-        DirectoryDatabase, DirectoryEmptied, DirectoryRefilled, CodeReplicated;
+    ReplicationBroken: VersionsIncompatible;
+    DirectoryUnavailable:
+        DirectoryIndex, DirectoryUnwritable, DirectoryUnreadable, DirectoryUnwatched, DirectoryPeer,
+        DirectoryIncomplete;
+    DataDiffers;
+    StateNotReplicated: AppExpectsOneCopy, TaskUnmanaged, CodeReplicated;
+    DirectoryConflicts: DirectorySpecial, DirectoryDatabase, DirectoryEmptied, DirectoryRefilled;
     ReplicaForeign: ReplicaNotAdmitted;
     ReplicaStale;
     ReplicaFenced: ReplicaIncomplete;
@@ -96,7 +107,8 @@ kinds! {
         BackupHostCopied, BackupKeyChanged, DrillFailed, DrillOverdue, StandbySiteBehind,
         StandbySiteFailed, StandbySiteOutdated, RestoreUnfinished;
     TooFewNodes;
-    TokenExpiring: CertificateExpiring, CertificateExpired;
+    TokenExpiring;
+    CertificateExpiring: CertificateExpired;
     TenantQuota;
     RosterLost;
     JournalLost;
@@ -117,6 +129,36 @@ impl Kind {
     /// The kind of this name, if this version has one.
     pub fn named(name: &str) -> Option<Self> {
         serde_json::from_value(name.into()).ok()
+    }
+
+    /// The name by which a rule or a silence can cover its whole family. No finding has such a name
+    /// as its kind, so every kind can still be named alone.
+    pub fn group(self) -> Option<Self> {
+        const GROUPS: [Kind; 3] = [
+            Kind::OperatorDecision,
+            Kind::Migration,
+            Kind::SettingsNotApplied,
+        ];
+        Some(self.family()).filter(|family| GROUPS.contains(family))
+    }
+
+    /// Upgrade from 0.2.0: its nodes know a finding by one of 60 codes, and its settings may name them.
+    pub fn former_code(self) -> Self {
+        match self.family() {
+            Self::JobFailed => Self::AppNotRunning,
+            Self::AppCodeDiffers
+            | Self::HostDiffers
+            | Self::MirrorFailed
+            | Self::AppOnStandby
+            | Self::StandbyUnproven
+            | Self::DeploymentFailed => Self::AppMistaken,
+            Self::AddressOnOneHost | Self::NameLeadsNowhere => Self::AppUnreachable,
+            Self::RedisConnection | Self::WriterMissing => Self::Database,
+            Self::DirectoryUnavailable => Self::ReplicationBroken,
+            Self::StateNotReplicated | Self::DirectoryConflicts => Self::DataDiffers,
+            Self::CertificateExpiring => Self::TokenExpiring,
+            family => family,
+        }
     }
 
     /// The kind of a problem of the SQL database.
@@ -145,14 +187,6 @@ mod tests {
 
     fn variants<T: PartialSchema>() -> Vec<Value> {
         json!(T::schema())["enum"].as_array().unwrap().clone()
-    }
-
-    #[test]
-    fn every_code_is_also_a_kind() {
-        for code in variants::<Code>() {
-            let kind = Kind::named(code.as_str().unwrap());
-            assert_eq!(json!(kind.map_or(Code::Unknown, Kind::code)), code);
-        }
     }
 
     #[test]

@@ -20,7 +20,6 @@ pub mod database;
 pub mod deploy;
 pub mod event_kind;
 pub mod events;
-pub mod exact;
 pub mod files;
 pub mod finding;
 mod finding_kind;

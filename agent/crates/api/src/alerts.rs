@@ -5,9 +5,8 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use basic_agent_api_types::Attribution;
 use basic_agent_api_types::alerts::{
-    AlertList, AlertReceiverStatus, AlertRules, ClusterFindings, NewSilence, Silence,
+    Alert, AlertList, AlertReceiverStatus, AlertRules, ClusterFindings, NewSilence, Silence,
 };
-use basic_agent_api_types::exact;
 use basic_agent_config::{Hint, nearest};
 use basic_agent_observe::alerts::{Alerts, SilenceError};
 use utoipa_axum::router::OpenApiRouter;
@@ -31,14 +30,14 @@ pub fn routes(alerts: Alerts) -> OpenApiRouter {
 
 /// Lists the cluster's alerts, silences and receivers.
 #[utoipa::path(get, path = "/v1/alerts", responses((status = 200, body = AlertList)))]
-async fn list(State(alerts): State<Alerts>) -> Json<exact::AlertList> {
-    Json(alerts.exact_list().await)
+async fn list(State(alerts): State<Alerts>) -> Json<AlertList> {
+    Json(alerts.list().await)
 }
 
 /// Lists the findings of all nodes.
 #[utoipa::path(get, path = "/v1/findings", responses((status = 200, body = ClusterFindings)))]
-async fn findings(State(alerts): State<Alerts>) -> Json<exact::ClusterFindings> {
-    Json(alerts.exact_cluster_findings().await)
+async fn findings(State(alerts): State<Alerts>) -> Json<ClusterFindings> {
+    Json(alerts.cluster_findings().await)
 }
 
 /// Lists what this node monitors.
@@ -68,8 +67,8 @@ async fn check_name(alerts: &Alerts, name: &str) -> Result<(), Problem> {
     let rules = alerts.rules().rules;
     let names = || rules.iter().map(|rule| rule.name.as_str());
     // An alert may come from a rule or a kind that only another node has.
-    let has_name = |alert: &exact::Alert| alert.name == name || alert.kind == name;
-    if names().any(|known| known == name) || alerts.exact_list().await.alerts.iter().any(has_name) {
+    let has_name = |alert: &Alert| alert.name == name;
+    if names().any(|known| known == name) || alerts.list().await.alerts.iter().any(has_name) {
         return Ok(());
     }
     let hint = nearest(name, names()).map_or(Hint::None, |name| Hint::Nearest(name.to_owned()));

@@ -61,8 +61,8 @@ pub fn inspection_routes(inspections: Arc<Inspections>) -> OpenApiRouter {
 
 /// Returns the state of this node's app that is not replicated, or why the app cannot be inspected.
 #[utoipa::path(get, path = "/v1/inspection", responses((status = 200, body = Inspection)))]
-async fn inspection(State(inspections): State<Arc<Inspections>>) -> Json<serde_json::Value> {
-    Json(inspections.exact_report())
+async fn inspection(State(inspections): State<Arc<Inspections>>) -> Json<Inspection> {
+    Json(inspections.report())
 }
 
 /// The route of the data's safety.

@@ -35,14 +35,6 @@ fn complete(mut document: Value) -> Value {
     });
     document["components"]["securitySchemes"]["token"] =
         json!({ "type": "http", "scheme": "bearer" });
-    // These are sent as the types in `exact`, which add this field.
-    for name in ["Finding", "Alert"] {
-        document["components"]["schemas"][name]["properties"]["kind"] = json!({
-            "type": "string",
-            "description": "The exact name of the problem. Newer agents add kinds, and older ones omit the field.",
-            "examples": ["certificate-expiring"],
-        });
-    }
     for (path, item) in members(&mut document["paths"]) {
         let words: Vec<_> = path
             .split(|c: char| !c.is_alphanumeric())

@@ -58,9 +58,7 @@ async fn ready(State(monitor): State<Monitor>) -> Reply<Probe> {
 /// Returns this node's health and findings.
 #[utoipa::path(get, path = "/v1/status", responses((status = 200, body = Status)))]
 async fn status(State(monitor): State<Monitor>, caller: Caller) -> Json<Value> {
-    let (status, findings) = monitor.exact_status();
-    let mut body = serde_json::json!(status);
-    body["findings"] = serde_json::json!(findings);
+    let mut body = serde_json::json!(monitor.status());
     if caller.role.is_none() && !caller.client.user.is_some_and(owns_agent) {
         hide_details(&mut body);
     }

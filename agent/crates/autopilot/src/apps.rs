@@ -13,7 +13,7 @@ use basic_agent_api_types::autopilot::{
     AppList, AppProcess, Phase, ProcessState, ServiceKind, ServiceProcess,
 };
 use basic_agent_api_types::condition::{Condition, SERVICES_METHOD as SERVICES};
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::operations::{Actor, AuditEntry, OperationError, Operations};
 use basic_agent_control::records::Batch;
@@ -455,7 +455,7 @@ impl Apps {
 }
 
 impl Monitored for Apps {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let endpoints = self.proxy.balancer.snapshot(Instant::now());
         // The writer's app gets its requests whatever its weight.
         if self.supervisor.context.is_app_on_writer()

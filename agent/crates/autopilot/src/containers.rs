@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_compose::engine::Summary;
 use basic_agent_compose::leased::Process;
 use basic_agent_compose::overrides::IDLE_LABEL;
@@ -395,7 +395,7 @@ impl Containers {
 }
 
 impl Monitored for Containers {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let node = &self.supervisor.context.node;
         let report = self.report.lock();
         let mut findings = report.images.clone();

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_rollout::responses::Responses;
 use basic_balancer::Balancer;
@@ -61,7 +61,7 @@ fn lasting(recent: &VecDeque<Responses>) -> Option<Responses> {
 }
 
 impl Monitored for ErrorRate {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let finding = |responses: Responses| {
             Finding::warning(
                 Kind::AppErrors,

@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::jobs::{Job, JobOutcome, JobRun};
 use basic_agent_config::JobSettings;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -545,7 +545,7 @@ impl Jobs {
 }
 
 impl Monitored for Jobs {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let finding = |(job, run): (Arc<Service>, JobRun)| {
             let name = &job.name;
             let (fact, cause) = match (run.outcome, run.exit_code) {

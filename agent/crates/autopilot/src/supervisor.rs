@@ -12,7 +12,7 @@ use std::{env, fmt, io};
 use basic_agent_api_types::autopilot::{AppProcess, Phase, ProcessState, ServiceProcess};
 use basic_agent_api_types::candidacy::ConditionKind;
 use basic_agent_api_types::candidacy::NodeCondition;
-use basic_agent_api_types::exact::Finding;
+use basic_agent_api_types::finding::Finding;
 use basic_agent_config::{Config, RunOn};
 use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_control::health::LocalHealth;
@@ -552,7 +552,7 @@ impl Drop for Restarting<'_> {
 }
 
 impl Monitored for Supervisor {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         self.services()
             .iter()
             .flat_map(|it| it.findings())

@@ -10,7 +10,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::{Loaded, Settings, Sources, read_backup_secret};
 use basic_agent_control::keys::KeyFile;
 use basic_agent_control::records::{Records, Table};

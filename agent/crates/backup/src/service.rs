@@ -5,7 +5,7 @@ use std::future::pending;
 use std::io;
 use std::sync::Arc;
 
-use basic_agent_api_types::exact::Finding;
+use basic_agent_api_types::finding::Finding;
 use basic_agent_config::{Loaded, Settings};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
@@ -275,8 +275,8 @@ impl From<Option<Arc<Backups>>> for CurrentBackups {
 }
 
 impl Monitored for CurrentBackups {
-    fn exact_findings(&self) -> Vec<Finding> {
-        self.get().map(|it| it.exact_findings()).unwrap_or_default()
+    fn findings(&self) -> Vec<Finding> {
+        self.get().map(|it| it.findings()).unwrap_or_default()
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {

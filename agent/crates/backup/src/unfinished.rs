@@ -7,7 +7,7 @@
 use std::fmt;
 use std::time::SystemTime;
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::rfc3339;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::{RecordError, Records};
@@ -53,7 +53,7 @@ impl Unfinished {
 }
 
 impl Monitored for Unfinished {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let finding = match self.0.get::<Begun>(TABLE, KEY) {
             Ok(None) => return Vec::new(),
             Ok(Some(Begun { source, at })) => Finding::error(

@@ -1,7 +1,6 @@
 //! `alerts` and `status --coverage`.
 
-use basic_agent_api_types::alerts::{AlertRules, AlertState, NewSilence, Silence};
-use basic_agent_api_types::exact::AlertList;
+use basic_agent_api_types::alerts::{AlertList, AlertRules, AlertState, NewSilence, Silence};
 use basic_agent_api_types::finding::Severity;
 use basic_agent_config::Printable;
 use clap::{Args, Subcommand};
@@ -33,7 +32,7 @@ enum Action {
     List,
     /// Suppress the notifications of matching alerts for a while.
     Silence {
-        /// Only alerts of this kind, code or rule, such as member-failed.
+        /// Only alerts of this kind, group or rule, such as member-failed.
         #[arg(required_unless_present_any = ["node", "all"])]
         name: Option<String>,
         /// Only alerts about this node.
@@ -159,9 +158,6 @@ fn describe(list: &AlertList, output: &mut Output) -> String {
         text += &output.paint(Some(colour), state);
         text += &line(&format!(": {} on {node} since {}", alert.name, alert.since));
         text += &line(&format!("  {}", alert.summary));
-        if alert.kind != alert.name {
-            text += &line(&format!("  kind: {}", alert.kind));
-        }
         text += &line(&format!("  next: {}", alert.next));
     }
     text.push('\n');

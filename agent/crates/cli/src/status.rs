@@ -7,8 +7,9 @@ use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::access::AccessPolicy;
+use basic_agent_api_types::alerts::{ClusterFinding, ClusterFindings};
 use basic_agent_api_types::app_reason::AppReason;
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::proxy::Endpoint;
 use basic_agent_api_types::safety::Safety;
@@ -58,8 +59,7 @@ impl Status {
             standby = crate::backup::standby_line(client).await;
         }
         if let Some(mut text) = standby {
-            let Findings { findings } = response.json()?;
-            for finding in &findings {
+            for finding in &status.findings {
                 let _ = write!(
                     text,
                     "\n{}",
@@ -84,7 +84,7 @@ impl Status {
                     output,
                 ))?;
             }
-            let Findings { mut findings } = response.json()?;
+            let mut findings = status.findings.clone();
             match findings_of_others(client, &status.own_id).await {
                 Ok(others) => findings = merged(findings, &status.own_id, others),
                 Err(error) => output.remark(format_args!(
@@ -126,21 +126,6 @@ impl Status {
     }
 }
 
-/// The findings of a status, with the kinds that [`Report`] lacks.
-#[derive(serde::Deserialize)]
-struct Findings {
-    #[serde(default)]
-    findings: Vec<Finding>,
-}
-
-#[derive(serde::Deserialize)]
-struct Reported {
-    #[serde(flatten)]
-    finding: Finding,
-    #[serde(default)]
-    reported_by: Vec<String>,
-}
-
 /// A witness knows nothing about the database, so its own judgement of the data's safety would be wrong.
 async fn is_witness(client: &Client, status: &Report) -> bool {
     // Only a node without an app can be one, which spares the others a request.
@@ -159,25 +144,21 @@ async fn is_witness(client: &Client, status: &Report) -> bool {
 async fn findings_of_others(
     client: &Client,
     own: &str,
-) -> Result<Vec<Reported>, crate::ClientError> {
-    #[derive(serde::Deserialize)]
-    struct All {
-        findings: Vec<Reported>,
-    }
+) -> Result<Vec<ClusterFinding>, crate::ClientError> {
     let mut others = match client.get(Target::new("/v1/findings")).await {
         // An older agent lacks the route, and another account may read only this node's status.
         Err(crate::ClientError::Refused { refusal }) if refusal.status().is_client_error() => {
             return Ok(Vec::new());
         }
-        response => response?.json::<All>()?.findings,
+        response => response?.json::<ClusterFindings>()?.findings,
     };
     others.retain(|it| !it.reported_by.is_empty() && it.reported_by.iter().all(|node| node != own));
     Ok(others)
 }
 
 /// Adds the other nodes' findings. One that reads the same for several nodes is shown once, with their names.
-fn merged(own: Vec<Finding>, own_id: &str, others: Vec<Reported>) -> Vec<Finding> {
-    let mut all = Vec::from_iter(own.into_iter().map(|finding| Reported {
+fn merged(own: Vec<Finding>, own_id: &str, others: Vec<ClusterFinding>) -> Vec<Finding> {
+    let mut all = Vec::from_iter(own.into_iter().map(|finding| ClusterFinding {
         finding,
         reported_by: vec![own_id.to_owned()],
     }));
@@ -198,7 +179,7 @@ fn merged(own: Vec<Finding>, own_id: &str, others: Vec<Reported>) -> Vec<Finding
             None => all.push(other),
         }
     }
-    let attribute = |mut it: Reported| {
+    let attribute = |mut it: ClusterFinding| {
         if it.reported_by != [own_id] {
             let _ = write!(
                 it.finding.fact,
@@ -302,7 +283,7 @@ fn describe_finding(finding: &Finding, now: SystemTime, output: &Output) -> Stri
     let since = since.map(|age| format!(" (for {age})"));
     let severity = output.paint(Some(colour), severity);
     let mut text = format!("{severity}: {fact}{}\n", since.unwrap_or_default());
-    if !finding.is_fallback {
+    if !finding.kind.is_empty() {
         let _ = writeln!(text, "  {:<10}{}", "kind", shown(&finding.kind));
     }
     for (name, line) in [
@@ -342,9 +323,7 @@ fn app(status: &Report, findings: &[Finding], now: SystemTime) -> Option<String>
     }
     // The writer announces an app as healthy until it fails, which includes a long start.
     let is_starting = |it: &Finding| {
-        Kind::named(&it.kind) == Some(Kind::AppStarting)
-            && it.node.as_ref() == Some(&status.own_id)
-            && it.subject.is_none()
+        it.is(Kind::AppStarting) && it.node.as_ref() == Some(&status.own_id) && it.subject.is_none()
     };
     if app.healthy == Some(true) && findings.iter().any(is_starting) {
         return Some(format!("{url} is starting"));
@@ -507,8 +486,8 @@ mod tests {
 
     #[test]
     fn a_finding_that_reads_the_same_on_several_nodes_is_shown_once() {
-        let finding = |fact| Finding::warning(basic_agent_api_types::exact::Kind::DiskFull, fact);
-        let of = |node: &str, fact| Reported {
+        let finding = |fact| Finding::warning(Kind::DiskFull, fact);
+        let of = |node: &str, fact| ClusterFinding {
             finding: finding(fact),
             reported_by: vec![node.to_owned()],
         };

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basic_agent_api_types::exact::Kind;
-use basic_agent_api_types::finding::Severity;
+use basic_agent_api_types::finding::{Kind, Severity};
 use toml_edit::Value;
 
 use super::hook::WebhookUrl;
@@ -26,7 +25,7 @@ pub struct AlertsConfig {
     pub receivers: BTreeMap<String, Receiver>,
 }
 
-/// A threshold on a metric or, without a metric, an override for the findings of that kind or code.
+/// A threshold on a metric or, without a metric, an override for the findings of that kind or group.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AlertRule {
     /// The name of the metric.
@@ -92,9 +91,6 @@ impl AlertRule {
         let has_limit = self.above.or(self.below).is_some();
         let needs = match self.metric {
             // A threshold may have the name of a kind, so that new kinds leave it valid.
-            Some(_) if kind.is_some_and(|kind| kind.code().to_string() == name) => {
-                "a name that is not a finding's code"
-            }
             Some(_) if !has_limit => "above or below",
             None if has_limit => "metric",
             None if kind.is_none() => return Some(unknown_alert(name)),
@@ -109,7 +105,7 @@ fn unknown_alert(name: &str) -> Fault {
     match nearest(name, kinds.iter().map(String::as_str)) {
         Some(kind) => Fault::Value(ValueError::NotAChoice {
             value: name.to_owned(),
-            expected: "a finding's kind or code, so the table needs metric",
+            expected: "a finding's kind, so the table needs metric",
             hint: Hint::Nearest(kind.to_owned()),
         }),
         None => Fault::Incomplete {

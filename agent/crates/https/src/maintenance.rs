@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::https::MaintenanceSet;
 use basic_agent_api_types::millis;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -97,7 +97,7 @@ impl MaintenanceMode {
 }
 
 impl Monitored for MaintenanceMode {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let finding = |since| {
             Finding::warning(Kind::MaintenanceMode, "the site is in maintenance mode")
                 .subject("maintenance")

@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::https::{CertificateList, CertificateStatus};
 use basic_agent_api_types::{millis, rfc3339, rfc3339_of_ms};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -170,7 +170,7 @@ impl Entry {
 }
 
 impl Monitored for Certificates {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let of_entry = |entry: Entry| {
             let subject = format!("certificate {}", entry.name);
             let found = [

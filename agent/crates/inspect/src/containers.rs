@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, UdpSocket};
 use std::time::SystemTime;
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_compose::Compose;
 use basic_agent_compose::engine::{Container, Listed, MountPoint, PROJECT_LABEL};
 use basic_agent_compose::server::Server;

@@ -4,8 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::exact::Finding;
-use basic_agent_api_types::finding::Finding as ReleasedFinding;
+use basic_agent_api_types::finding::Finding;
 use basic_agent_compose::Compose;
 use basic_agent_config::{RunOn, Settings};
 use basic_agent_host::files::PathFacts as _;
@@ -37,7 +36,7 @@ use crate::site::server::is_infrastructure;
 use basic_agent_config::Installation;
 use basic_agent_host::units::{property, unit_of};
 
-pub use super::findings::{is_dismissed, recurring_conflicts};
+pub use super::findings::is_dismissed;
 
 /// Of each kind, no more findings than this are reported at once.
 const FINDINGS_MAX: usize = 5;
@@ -147,9 +146,9 @@ impl Inspector {
     ///
     /// # Errors
     /// Why the app cannot be inspected.
-    pub fn inspect(&mut self) -> Result<Vec<ReleasedFinding>, Hidden> {
+    pub fn inspect(&mut self) -> Result<Vec<Finding>, Hidden> {
         self.sample()?;
-        Ok(Finding::strip(self.findings()))
+        Ok(self.findings())
     }
 
     /// Looks at the app's processes or containers.

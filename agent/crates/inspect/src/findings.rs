@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use basic_agent_api_types::exact::{Finding, Kind};
-use basic_agent_api_types::finding::Finding as ReleasedFinding;
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::Settings;
 
 use super::service::{Connection, Service};
@@ -121,17 +120,12 @@ fn leads_to(is_postgres: bool, host: &str, own_port: u16, connection: &Connectio
 }
 
 /// Whether `[app] dismiss` names a finding's subject, or a directory above it.
-pub fn is_dismissed(finding: &ReleasedFinding, dismissed: &[String]) -> bool {
+pub fn is_dismissed(finding: &Finding, dismissed: &[String]) -> bool {
     let subject = Path::new(finding.subject.as_deref().unwrap_or_default());
     dismissed.iter().any(|entry| subject.starts_with(entry))
 }
 
 /// A sign that an app which runs on all nodes expects to be alone.
-pub fn recurring_conflicts(directory: &str, count: u64) -> ReleasedFinding {
-    conflicts(directory, count).released
-}
-
-/// Like [`recurring_conflicts`], with its kind.
 pub(super) fn conflicts(directory: &str, count: u64) -> Finding {
     let evidence = format!(
         "{count} files in {directory} were changed on several nodes at once in the last day"

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::exact::Finding;
+use basic_agent_api_types::finding::Finding;
 use basic_agent_compose::Compose;
 use basic_agent_compose::engine::{Container, MountPoint};
 use basic_agent_compose::server::Server;

@@ -15,7 +15,7 @@ use crate::inventory::observer::Observer;
 use crate::inventory::{self, Class, Scope};
 use crate::pacing::{Pacing, Reason};
 use crate::site::listeners::Listener;
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::rfc3339;
 use basic_agent_backup::unreplicated;
@@ -26,7 +26,6 @@ use basic_agent_host::facts::{Purpose, Snapshot};
 use basic_agent_host::signals::Validity;
 use basic_directories::Directories;
 use basic_membership::Cluster;
-use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -53,12 +52,10 @@ pub struct Inspections {
     listeners: watch::Sender<Vec<Listener>>,
 }
 
-/// An [`Inspection`] whose findings have their kinds. Its own lists of findings are empty.
+/// The result of one inspection.
 #[derive(Clone, Debug, Default)]
 struct Report {
     inspection: Inspection,
-    findings: Vec<Finding>,
-    dismissed: Vec<Finding>,
     /// The last check of the signals has found no reason for a sample, and no scan runs.
     is_settled: bool,
 }
@@ -149,26 +146,9 @@ impl Inspections {
         }
     }
 
-    /// The last result as JSON, with the kinds of its findings.
-    pub fn exact_report(&self) -> Value {
-        let report = self.current();
-        let mut body = json!(report.inspection);
-        body["findings"] = json!(report.findings);
-        body["dismissed"] = json!(report.dismissed);
-        body
-    }
-
     /// The last result.
     pub fn report(&self) -> Inspection {
-        let Report {
-            mut inspection,
-            findings,
-            dismissed,
-            ..
-        } = self.current();
-        inspection.findings = Finding::strip(findings);
-        inspection.dismissed = Finding::strip(dismissed);
-        inspection
+        self.current().inspection
     }
 
     fn current(&self) -> Report {
@@ -181,11 +161,15 @@ impl Inspections {
                 settings.run_on == RunOn::All && it.recent_conflicts >= RECURRING_CONFLICTS
             })
             .map(|it| findings::conflicts(&it.path, it.recent_conflicts));
-        (report.dismissed, report.findings) = (report.findings.drain(..).chain(conflicts))
+        let inspection = &mut report.inspection;
+        let found = std::mem::take(&mut inspection.findings);
+        (inspection.dismissed, inspection.findings) = found
+            .into_iter()
+            .chain(conflicts)
             .map(|finding| finding.about(&self.node))
             .partition(|finding| findings::is_dismissed(finding, &settings.dismiss));
-        report.findings.truncate(FINDINGS_MAX);
-        for entry in &mut report.inspection.inventory {
+        inspection.findings.truncate(FINDINGS_MAX);
+        for entry in &mut inspection.inventory {
             inventory::apply_dismissals(entry, &settings.dismiss);
         }
         report
@@ -265,9 +249,11 @@ impl Worker {
 
     fn report(&mut self, dismissed: &[String]) -> Report {
         self.inspector.inventory.lock().set_dismissed(dismissed);
-        let mut inspection = Inspection::default();
-        let mut findings = self.inspector.findings();
-        findings.extend(self.beside.iter().cloned());
+        let mut inspection = Inspection {
+            findings: self.inspector.findings(),
+            ..Inspection::default()
+        };
+        inspection.findings.extend(self.beside.iter().cloned());
         inspection.inventory = self.inspector.entries();
         inspection.skipped = self.hidden.as_ref().map(Hidden::to_string);
         inspection.next = self
@@ -291,8 +277,6 @@ impl Worker {
         self.inspector.inventory.lock().save();
         Report {
             inspection,
-            findings,
-            dismissed: Vec::new(),
             is_settled: self.reason.is_none()
                 && !self.is_unsettled
                 && !self.observer.as_ref().is_some_and(Observer::has_scan_ahead),
@@ -382,18 +366,17 @@ impl Worker {
 }
 
 impl Monitored for Inspections {
-    fn exact_findings(&self) -> Vec<Finding> {
-        self.current().findings
+    fn findings(&self) -> Vec<Finding> {
+        self.report().findings
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
         let Report {
             inspection: report,
-            mut findings,
             is_settled,
-            ..
         } = self.current();
-        findings.retain(|it| Kind::named(&it.kind) != Some(Kind::CodeReplicated));
+        let findings = report.findings.iter();
+        let unreplicated = findings.filter(|finding| !finding.is(Kind::CodeReplicated));
         encoder.flag(
             "app_inspected",
             "Whether the last attempt to inspect the app succeeded.",
@@ -407,7 +390,7 @@ impl Monitored for Inspections {
         encoder.gauge(
             "app_unreplicated",
             "Findings about state of the app that no setting covers.",
-            findings.len(),
+            unreplicated.count(),
         )
     }
 }

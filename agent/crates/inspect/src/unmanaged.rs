@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::Settings;
 
 use super::crontab::Line;

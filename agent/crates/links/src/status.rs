@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::links::{LinkList, LinkRole, LinkState, LinkStatus};
 use basic_agent_api_types::rfc3339_of_ms;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -130,7 +130,7 @@ impl Links {
 }
 
 impl Monitored for Links {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let recent = rfc3339_of_ms(now().saturating_sub(OUTAGE_REPORTED_MS));
         let finding = |link: LinkStatus| {
             let (name, cluster) = (&link.name, link.cluster?);

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::nodes::NodeResources;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::rpc::Rpc;
@@ -73,7 +73,7 @@ impl Builds {
 }
 
 impl Monitored for Builds {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let (members, versions) = (self.cluster.members(), self.versions.borrow());
         let others = members.iter().filter_map(|member| {
             let version = versions.get(&key(member))?;

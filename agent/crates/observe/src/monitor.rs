@@ -5,7 +5,6 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
-use basic_agent_api_types::exact;
 use basic_agent_api_types::finding::Finding;
 use basic_agent_config::Config;
 use basic_agent_control::clock::ClockGuard;
@@ -88,11 +87,6 @@ impl Monitor {
     /// Everything that needs attention, the most urgent first. Reads the disk.
     pub fn findings(&self) -> Vec<Finding> {
         self.status().findings
-    }
-
-    pub(crate) fn exact_findings(&self) -> Vec<exact::Finding> {
-        let (_, findings) = self.exact_status();
-        findings
     }
 
     pub(crate) fn features(&self) -> impl Iterator<Item = Arc<dyn Monitored>> {

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_api_types::exact::Finding;
+use basic_agent_api_types::finding::Finding;
 use basic_agent_api_types::millis;
 use basic_agent_api_types::series::{ClusterSeries, TrafficSeries};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -171,7 +171,7 @@ impl Series {
 
 /// Exposes the last minute as gauges, on which alert rules can set thresholds.
 impl Monitored for Series {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         Vec::new()
     }
 

@@ -7,7 +7,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::operations::apply::removed_names;
 use basic_agent_control::records::{Records, Table};
@@ -74,7 +74,7 @@ impl Attendance {
 }
 
 impl Monitored for Attendance {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let finding = |RosterEntry { id, peer, .. }: &RosterEntry| {
             Finding::error(Kind::AgentStopped, format!("the agent on {id} does not run, so that host serves no page"))
                 .about(id)

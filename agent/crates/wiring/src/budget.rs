@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::Settings;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::os::resources::{DiskSpace, OpenFiles};
@@ -58,7 +58,7 @@ impl ProxyBudget {
 }
 
 impl Monitored for ProxyBudget {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let resources = [Resource::Memory, Resource::Descriptors].into_iter();
         resources.filter_map(|it| self.finding(it)).collect()
     }

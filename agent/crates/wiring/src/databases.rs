@@ -13,8 +13,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use basic_agent_api_types::database::DatabaseStatus;
-use basic_agent_api_types::exact::{Finding, Kind};
-use basic_agent_api_types::finding::Severity;
+use basic_agent_api_types::finding::{Finding, Kind, Severity};
 use basic_agent_config::Settings;
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -353,7 +352,7 @@ pub fn advice_for(name: &str, advice: &str) -> String {
 }
 
 impl Monitored for Databases {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         for (name, server) in self.iter() {
             for report in server.status().report.nodes {

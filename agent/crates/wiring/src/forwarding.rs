@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Instant;
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::Loaded;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_balancer::UntrustedForwarder;
@@ -33,7 +33,7 @@ impl Forwarding {
 }
 
 impl Monitored for Forwarding {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let address = self
             .forwarder
             .address(Instant::now())

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 use std::{fmt, io};
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::{millis, rfc3339};
 use basic_agent_config::{Config, HostPort};
 use basic_agent_control::generation::{Evidence, Generation, Replacement};
@@ -327,7 +327,7 @@ impl Replaced {
 }
 
 impl Monitored for Replaced {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         vec![self.0.clone()]
     }
 

@@ -7,8 +7,7 @@ use std::{fmt, io};
 use basic_agent_api_types::candidacy::ConditionKind;
 use basic_agent_api_types::candidacy::{Duty, Rank};
 use basic_agent_api_types::database::DatabaseStatus;
-use basic_agent_api_types::exact::{Finding, Kind};
-use basic_agent_api_types::finding::Severity;
+use basic_agent_api_types::finding::{Finding, Kind, Severity};
 use basic_agent_config::{RedisConfig, Settings};
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -183,7 +182,7 @@ impl RedisNode {
 }
 
 impl Monitored for RedisNode {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         for report in self.status().into_iter().flat_map(|it| it.report.nodes) {
             for problem in report.problems {

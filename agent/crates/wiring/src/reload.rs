@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::settings::SettingsStatus;
 use basic_agent_config::{Config, ConfigErrors, LiveConfig, Loaded};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -213,7 +213,7 @@ impl Reloader {
 }
 
 impl Monitored for Reloader {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let status = self.status();
         let node = &self.parts.cluster.identity().id;
         let finding = if let Some(error) = status.error {

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::candidacy::{ConditionKind, Duty};
 use basic_agent_api_types::database::DatabaseStatus;
-use basic_agent_api_types::exact::{Finding, Kind};
-use basic_agent_api_types::finding::Severity;
+use basic_agent_api_types::finding::{Finding, Kind, Severity};
 use basic_agent_api_types::jobs::WriterStatus;
 use basic_agent_config::Settings;
 use basic_agent_control::conditions::Conditions;
@@ -205,7 +204,7 @@ impl Writer {
 
 /// A database reports its own problems.
 impl Monitored for Writer {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let nodes = self.bare.iter().flat_map(|bare| bare.report().nodes);
         let problems = nodes.flat_map(|report| {
             report
@@ -239,8 +238,8 @@ impl Monitored for Writer {
         };
         problems
             .map(finding)
-            .chain(self.redis.exact_findings())
-            .chain(self.databases.exact_findings())
+            .chain(self.redis.findings())
+            .chain(self.databases.findings())
             .collect()
     }
 

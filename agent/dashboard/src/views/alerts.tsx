@@ -12,7 +12,7 @@ import { Field, Reason } from "../ui/inputs";
 import { Empty, Loaded, Unreachable } from "../ui/states";
 import { Table } from "../ui/table";
 
-interface Alert extends Omit<Finding, "code" | "fact"> {
+interface Alert extends Omit<Finding, "fact"> {
   id: string;
   name: string;
   state: string;
@@ -81,9 +81,9 @@ export function Alerts({ cluster }: ClusterProps) {
 }
 
 function AlertItem({ alert, open }: { alert: Alert; open: boolean }) {
-  const { name, kind, node } = alert;
+  const { kind, node } = alert;
   return (
-    <FindingItem finding={{ ...alert, code: name, fact: alert.summary }} open={open}>
+    <FindingItem finding={{ ...alert, fact: alert.summary }} open={open}>
       <div class="row">
         <Badge state={alert.silenced_by ? "silenced" : alert.state} />
         {!alert.silenced_by && (

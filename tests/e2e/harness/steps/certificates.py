@@ -44,12 +44,12 @@ def served(authority, nodes, domain):
     return wait(agreed)
 
 
-def finding(node, code, subject, cause=""):
+def finding(node, kinds, subject, cause=""):
     def found():
         (one,) = [
             each
             for each in cluster_findings(node.api)
-            if (each["code"], each.get("subject")) == (code, subject)
+            if each["kind"] in kinds and each.get("subject") == subject
         ]
         assert cause in one["cause"]
         return one
@@ -58,7 +58,8 @@ def finding(node, code, subject, cause=""):
 
 
 def failure(node, domain, cause):
-    return finding(node, "settings-not-applied", f"certificate {domain}", cause)
+    kinds = ["certificate-pending", "certificate-missing", "certificate-renewal-failed"]
+    return finding(node, kinds, f"certificate {domain}", cause)
 
 
 def seconds_until(node, field, name):

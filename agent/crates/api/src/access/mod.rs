@@ -16,7 +16,7 @@ use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, Method, Request, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use basic_agent_api_types::access::{Role, TENANT_HEADER, Tenant};
-use basic_agent_api_types::exact::Finding;
+use basic_agent_api_types::finding::Finding;
 use basic_agent_config::Auth;
 use basic_agent_control::access::{Tenants, Token, Tokens};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -297,8 +297,8 @@ impl Access {
 }
 
 impl Monitored for Access {
-    fn exact_findings(&self) -> Vec<Finding> {
-        [self.tokens.exact_findings(), self.tenants.exact_findings()].concat()
+    fn findings(&self) -> Vec<Finding> {
+        [self.tokens.findings(), self.tenants.findings()].concat()
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {

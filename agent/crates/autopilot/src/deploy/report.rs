@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::deploy::{Deployment, DeploymentState};
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::rfc3339;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 
@@ -25,7 +25,7 @@ impl Deployments {
 }
 
 impl Monitored for Deployments {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let node = self.node();
         let supervisor = self.parts.apps.supervisor();
         let holds_jobs = *supervisor.context.is_updating.borrow()

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::Loaded;
 use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -368,7 +368,7 @@ fn reference<'a>(summaries: &'a BTreeMap<String, String>, writer: Option<&str>) 
 }
 
 impl Monitored for Fingerprints {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let finding = |difference: &Difference| {
             let Difference {
                 node,

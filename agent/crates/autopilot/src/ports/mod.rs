@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::PublicConfig;
 use basic_agent_config::{ForwardedPort, Settings, StoreSettings};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -604,7 +604,7 @@ impl Forwarder {
 }
 
 impl Monitored for Forwarder {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let node = &self.parts.cluster.identity().id;
         let closed = self.closed.lock();
         let lasting = closed

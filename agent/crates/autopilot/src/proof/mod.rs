@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::public::{Proof, ProofList};
 use basic_agent_api_types::rfc3339;
 use basic_agent_config::{Loaded, Settings, WITNESS_LABEL};
@@ -461,7 +461,7 @@ pub(crate) fn has_failed(records: &Records, member: &Member) -> Result<bool, Rec
 }
 
 impl Monitored for Proofs {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let failed = self.own_proof().filter(|it| !it.causes.is_empty());
         let finding = |Proof {
                            node, at, causes, ..

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use basic_agent_api_types::autopilot::ScalingAdvice;
-use basic_agent_api_types::exact::{self, Finding};
+use basic_agent_api_types::finding::{self, Finding};
 use basic_agent_config::ScalingConfig;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::owner;
@@ -78,7 +78,7 @@ impl Advisor {
 }
 
 impl Monitored for Advisor {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let ScalingAdvice {
             nodes,
             recommended,
@@ -86,7 +86,7 @@ impl Monitored for Advisor {
         } = self.advice();
         let short = recommended.filter(|count| *count > nodes).map(|count| {
             Finding::warning(
-                exact::Kind::TooFewNodes,
+                finding::Kind::TooFewNodes,
                 format!("{count} nodes are recommended"),
             )
             .cause(reasons.join("; "))

@@ -6,7 +6,7 @@ use basic_agent_api_types::autopilot::{
     AppProcess, Phase, ProcessState, ServiceKind, ServiceProcess,
 };
 use basic_agent_api_types::candidacy::ConditionKind;
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_observe::logs;
 
 use super::units::Problem;

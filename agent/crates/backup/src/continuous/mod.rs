@@ -44,7 +44,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::RestorableSpan;
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::{Config, Loaded, OffsiteConfig, Settings};
 use basic_agent_control::records::Records;
 use basic_directories::Directories;

@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::safety::Drill;
 use basic_agent_config::{Config, OffsiteConfig};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -307,7 +307,7 @@ impl Drills {
 }
 
 impl Monitored for Drills {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let (last, is_overdue) = self.report();
         let failed = last.as_ref().and_then(|it| it.error.as_ref().zip(Some(it)));
         let finding = if let Some((error, drill)) = failed {

@@ -12,8 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use basic_agent_api_types::candidacy::ConditionKind;
-use basic_agent_api_types::exact::Finding;
-use basic_agent_api_types::exact::Kind;
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::safety::SiteState;
 use basic_agent_api_types::safety::{BackupState, Safety};
 use basic_agent_config::WITNESS_LABEL;
@@ -336,7 +335,7 @@ pub(crate) fn all_share_chunks(records: &Records, own: &str) -> bool {
 }
 
 impl Monitored for SafetyMonitor {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let safety = self.site();
         let node = self.node();
         let mut findings = Vec::from_iter(self.judge().1);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::safety::BackupState;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

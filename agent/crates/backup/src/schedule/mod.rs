@@ -13,7 +13,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use basic_agent_api_types::autopilot::{BackupFailure, BackupReport, BackupSchedule, KeptBackup};
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::{BackupConfig, Config, Loaded, OffsiteConfig, Settings};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
@@ -561,7 +561,7 @@ impl fmt::Display for Destination {
 }
 
 impl Monitored for Backups {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let place = self.place.as_ref();
         let of_place = place.and_then(|place| place.finding());
         let of_place = of_place.map(|finding| finding.about(&self.about.node));

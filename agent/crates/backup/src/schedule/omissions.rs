@@ -1,7 +1,7 @@
 //! Decides which omissions of the scheduled backups are a finding.
 
 use basic_agent_api_types::autopilot::KeptBackup;
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_sql::{Omission, OmissionKind};
 
 use super::Backups;

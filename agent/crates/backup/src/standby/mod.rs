@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::{duration_ms, restore};
 use basic_agent_config::{Config, Sources};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -223,7 +223,7 @@ impl Progress {
 }
 
 impl Monitored for StandbySite {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         self.progress.borrow().findings(&self.place)
     }
 

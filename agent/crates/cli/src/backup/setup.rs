@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::BackupReport;
-use basic_agent_api_types::exact::Kind;
+use basic_agent_api_types::finding::Kind;
 use basic_agent_api_types::members::{Member, Members};
 use basic_agent_api_types::safety::Drill;
 use basic_agent_backup::file::url;

@@ -38,7 +38,7 @@ pub(super) fn examine_domains(subject: &Subject, https: &HttpsConfig) -> Vec<Che
         };
         let findings = running.status.findings.iter();
         let findings = findings.filter(|it| it.subject.as_ref() == Some(&name));
-        if let Some(it) = findings.min_by_key(|it| (it.severity, std::cmp::Reverse(it.code))) {
+        if let Some(it) = findings.min_by_key(|it| (it.severity, std::cmp::Reverse(it.family()))) {
             let check = match it.is_error() {
                 true => Check::failure(name, &it.fact, &it.next),
                 false => Check::warning(name, &it.fact, &it.next),

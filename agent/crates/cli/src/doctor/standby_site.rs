@@ -1,6 +1,6 @@
 //! Checks a standby site, whose app and database are meant to be stopped.
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::finding::{Finding, Kind};
 
 use super::Subject;
 use super::report::Check;
@@ -32,7 +32,7 @@ pub(super) fn examine(subject: &Subject) -> Vec<Check> {
     let findings = agent.status.findings.iter();
     let mut checks = Vec::from_iter(
         findings
-            .filter(|it| it.code == Code::BackupFailed)
+            .filter(|finding| finding.family() == Some(Kind::BackupFailed))
             .map(check),
     );
     if checks.is_empty() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::{env, fs};
 
-use basic_agent_api_types::exact::Kind;
+use basic_agent_api_types::finding::Kind;
 use basic_agent_config::KEYS;
 use clap::{Arg, Command, CommandFactory as _, Parser as _};
 

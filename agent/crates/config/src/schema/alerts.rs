@@ -34,7 +34,7 @@ pub(crate) static RULES: Family = Family {
     tables_max: 200,
     check_name,
     example: "many-errors",
-    doc: "An alert on a metric's value. A table named after a finding's kind or code changes that finding's alert instead.",
+    doc: "An alert on a metric's value. A table named after a finding's kind changes that finding's alert instead.",
 };
 
 pub(crate) static RECEIVERS: Family = Family {

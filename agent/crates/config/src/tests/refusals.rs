@@ -22,8 +22,8 @@ fn set_is_refused(assignment: &str, problem: &str) {
 }
 
 #[test]
-fn an_alert_rule_names_a_kind_a_code_or_a_metric() {
-    let rules = "[alert_rules.job-failed]\nenabled = false\n[alert_rules.database]\nfor = \"1m\"\n\
+fn an_alert_rule_names_a_kind_a_group_or_a_metric() {
+    let rules = "[alert_rules.job-failed]\nenabled = false\n[alert_rules.migration]\nfor = \"1m\"\n\
         [alert_rules.certificate-expiring]\nmetric = \"days\"\nbelow = 3\n";
     assert_eq!(Given::nothing().file(rules).config().alerts.rules.len(), 3);
     let problems = Given::nothing()

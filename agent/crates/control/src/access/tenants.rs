@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::access::{Tenant, TenantLimits, TenantStatus, split_collection};
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_sync::net::Handle;
 use basic_sync::protocol::Operation;
 use dashmap::DashMap;
@@ -246,7 +246,7 @@ impl Drop for OpenWatch {
 }
 
 impl Monitored for Tenants {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let full = self.by_name(|account| {
             let age = account.state.lock().over_quota_at?.elapsed();
             account.meter.latest().filter(|_| age < FINDING_AGE_MAX)

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use basic_agent_api_types::access::{AccessToken, NewToken, Role, Tenant};
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::{millis, rfc3339};
 use basic_agent_config::durations::parse_duration;
 use parking_lot::Mutex;
@@ -205,7 +205,7 @@ impl Tokens {
 }
 
 impl Monitored for Tokens {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let finding = |token: Arc<Token>| {
             let (name, expires) = (&token.name, token.describe().expires.unwrap_or_default());
             Finding::warning(

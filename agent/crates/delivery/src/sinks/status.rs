@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::sinks::{SinkState, SinkStatus};
 use basic_agent_config::sink::SinkSettings;
 use basic_agent_control::monitor::{Encoder, Monitored};
@@ -92,7 +92,7 @@ impl Sinks {
 }
 
 impl Monitored for Sinks {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         self.statuses()
             .unwrap_or_default()
             .iter()

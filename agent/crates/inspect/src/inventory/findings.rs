@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_host::files::PathFacts as _;
 use tracing::warn;
 

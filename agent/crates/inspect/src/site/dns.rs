@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::time::Duration;
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_control::rpc::Rpc;
 use futures_util::future::join_all;
 use tokio::net::{TcpStream, lookup_host};
@@ -162,7 +162,7 @@ mod tests {
             }
         };
         judge("a.test", &Vec::from_iter(records.iter().map(record)), true)
-            .map(|it| it.released.fact)
+            .map(|finding| finding.fact)
     }
 
     #[test]

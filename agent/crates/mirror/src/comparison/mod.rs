@@ -12,7 +12,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_control::conditions::Observer;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::rpc;
@@ -298,7 +298,7 @@ impl Verdict {
 }
 
 impl Monitored for Comparison {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let verdict = self.verdict.lock();
         verdict
             .differences

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_api_types::candidacy::ConditionKind;
-use basic_agent_api_types::exact::Finding;
+use basic_agent_api_types::finding::Finding;
 use basic_agent_compose::Compose;
 use basic_agent_config::Settings;
 use basic_agent_control::conditions::Observer;
@@ -414,7 +414,7 @@ impl Mirror {
 }
 
 impl Monitored for Mirror {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         self.reports
             .all()
             .iter()

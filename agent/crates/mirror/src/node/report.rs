@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot::{Head, Listing};

@@ -1,7 +1,7 @@
 //! Lists what is monitored. The findings' descriptions come from the manual, so the two cannot differ.
 
 use basic_agent_api_types::alerts::AlertRuleStatus;
-use basic_agent_api_types::exact::Kind;
+use basic_agent_api_types::finding::Kind;
 use basic_agent_config::AlertsConfig;
 
 use super::rules::Rule;
@@ -10,15 +10,12 @@ use super::thresholds;
 const RUNBOOK: &str = include_str!("../../runbook.md");
 
 pub(super) fn rules(config: &AlertsConfig, exposition: &str) -> Vec<AlertRuleStatus> {
-    let status = |name: &str, kind: &str, condition, runbook: &str| {
-        let rule = Rule::of(config, name, kind);
-        AlertRuleStatus {
-            name: kind.to_owned(),
-            condition,
-            duration: humantime::format_duration(rule.fire_after).to_string(),
-            enabled: rule.enabled,
-            runbook: runbook.to_owned(),
-        }
+    let status = |name: &str, rule: Rule, condition, runbook: &str| AlertRuleStatus {
+        name: name.to_owned(),
+        condition,
+        duration: humantime::format_duration(rule.fire_after).to_string(),
+        enabled: rule.enabled,
+        runbook: runbook.to_owned(),
     };
     let thresholds = config
         .rules
@@ -28,16 +25,16 @@ pub(super) fn rules(config: &AlertsConfig, exposition: &str) -> Vec<AlertRuleSta
             let series = thresholds::samples(rule, exposition).count();
             status(
                 name,
-                name,
+                Rule::of_threshold(config, name),
                 format!("{} ({series} series)", thresholds::condition(rule)),
                 thresholds::RUNBOOK,
             )
         });
     let findings = rows().map(|row| {
-        let code = row.kind.code().to_string();
+        let name = row.kind.to_string();
         status(
-            &code,
-            &row.kind.to_string(),
+            &name,
+            Rule::of_kind(config, &name),
             row.condition.to_owned(),
             row.command,
         )
@@ -81,14 +78,14 @@ mod tests {
     }
 
     #[test]
-    fn the_runbook_lists_every_kind_below_its_code() {
-        let mut code = None;
+    fn the_runbook_lists_the_kinds_of_a_group_below_it() {
+        let mut heading = None;
         for Row { kind, .. } in rows() {
-            if kind.to_string() == kind.code().to_string() {
-                code = Some(kind.code());
+            if RUNBOOK.contains(&format!("| ↳`{kind}` |")) {
+                assert_eq!(kind.group(), heading, "{kind}");
             } else {
-                assert_eq!(Some(kind.code()), code, "{kind}");
-                assert!(RUNBOOK.contains(&format!("| ↳`{kind}` |")), "{kind}");
+                assert!(kind.group().is_none_or(|group| group == kind), "{kind}");
+                heading = Some(kind);
             }
         }
     }

@@ -1,14 +1,14 @@
 //! What one receiver has been sent, and what is due. No IO; the time is an argument.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::alerts::{self, AlertState};
-use basic_agent_api_types::exact::{Alert, AlertList};
+use basic_agent_api_types::alerts::{Alert, AlertList, AlertState};
 use basic_agent_api_types::finding::Severity;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{ALERTS_MAX, merge, silences};
+use super::rules::identity;
+use super::{ALERTS_MAX, silences};
 
 /// Extra time before an alert resolves whose reporters are unreachable, for another node to detect the problem.
 const HANDOVER: Duration = Duration::from_secs(60);
@@ -19,6 +19,7 @@ pub(super) struct Ledger(pub(super) BTreeMap<String, Entry>);
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Entry {
+    #[serde(deserialize_with = "stored_alert")]
     alert: Alert,
     /// Whether the receiver knows that it fires.
     notified: bool,
@@ -34,19 +35,17 @@ impl Entry {
     /// Whether a successor would act differently on `stored`. A change to the text alone is not
     /// worth a write.
     pub(super) fn differs(&self, stored: &Self) -> bool {
-        self.notified != stored.notified
-            || self.alert.kind != stored.alert.kind
-            || self.alert.reported_by != stored.alert.reported_by
+        self.notified != stored.notified || self.alert.reported_by != stored.alert.reported_by
     }
+}
 
-    /// Whether an alert of another kind takes over, so that an upgrade or a change of cause does not notify again.
-    fn may_become(&self, alert: &Alert) -> bool {
-        // An agent without kinds reports and stores only the code.
-        let is_code = [&self.alert, alert].iter().any(|it| it.kind == it.name);
-        let is_alike =
-            alert.state == AlertState::Firing && alert.silenced_by == self.alert.silenced_by;
-        is_code || is_alike
+/// The earliest releases stored an alert without its kind.
+fn stored_alert<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Alert, D::Error> {
+    let mut alert = Alert::deserialize(deserializer)?;
+    if alert.kind.is_empty() {
+        alert.kind.clone_from(&alert.name);
     }
+    Ok(alert)
 }
 
 impl Ledger {
@@ -57,9 +56,14 @@ impl Ledger {
         resolve_after: Duration,
         now: Instant,
     ) {
-        let (mut current, new) = self.pair(&list.alerts);
-        for alert in new {
+        // An entry that 0.2.0 has stored keeps the id and the name under which the receiver knows it, which are
+        // those of its former code. So entries are matched by their content.
+        let problem = |alert: &Alert| identity(&alert.kind, alert);
+        let current = BTreeMap::from_iter(list.alerts.iter().map(|alert| (problem(alert), alert)));
+        let open = BTreeSet::from_iter(self.0.values().map(|entry| problem(&entry.alert)));
+        for alert in &list.alerts {
             if alert.state == AlertState::Firing
+                && !open.contains(&problem(alert))
                 && alert.severity <= severity
                 && self.0.len() < ALERTS_MAX
             {
@@ -70,10 +74,10 @@ impl Ledger {
                     absent_since: None,
                     rejections: 0,
                 };
+                // Upgrade from 0.2.0: it may have sent another kind of the same code under this id.
                 while self.0.contains_key(&entry.alert.id) {
-                    merge::extend_id(&mut entry.alert);
+                    entry.alert.id = format!("{}-{}", entry.alert.id, alert.kind);
                 }
-                current.insert(entry.alert.id.clone(), alert);
                 self.0.insert(entry.alert.id.clone(), entry);
             }
         }
@@ -86,13 +90,14 @@ impl Ledger {
         } in self.0.values_mut()
         {
             // Pending counts too: a node that restarts or takes over begins the duration again.
-            if let Some(&current) = current.get(&alert.id) {
-                *alert = current.clone().map(|current| alerts::Alert {
+            if let Some(&current) = current.get(&problem(alert)) {
+                *alert = Alert {
                     id: alert.id.clone(),
+                    name: alert.name.clone(),
                     state: AlertState::Firing,
                     since: alert.since.clone(),
-                    ..current
-                });
+                    ..current.clone()
+                };
                 *absent_since = None;
             } else if alert.node.as_ref().is_some_and(is_unreachable) {
                 // An alert about a node does not resolve just because the node died.
@@ -111,26 +116,6 @@ impl Ledger {
         self.0.retain(|_, entry| {
             entry.notified || silences::matching(&list.silences, &entry.alert).is_none()
         });
-    }
-
-    /// The alerts that continue an entry, by the entry's id, and the other alerts. The entry's own kind comes first.
-    fn pair<'a>(&self, alerts: &'a [Alert]) -> (BTreeMap<String, &'a Alert>, Vec<&'a Alert>) {
-        let mut paired = BTreeMap::new();
-        let mut others = Vec::from_iter(alerts);
-        for may_change in [false, true] {
-            for (id, entry) in &self.0 {
-                let continues = |alert: &&Alert| {
-                    merge::identity(alert) == merge::identity(&entry.alert)
-                        && (alert.kind == entry.alert.kind || may_change && entry.may_become(alert))
-                };
-                if !paired.contains_key(id)
-                    && let Some(index) = others.iter().position(continues)
-                {
-                    paired.insert(id.clone(), others.remove(index));
-                }
-            }
-        }
-        (paired, others)
     }
 
     /// What to send, most urgent first. `repeat` is for a receiver that forgets alerts unless they are sent again.
@@ -180,7 +165,7 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use basic_agent_api_types::alerts::AlertState::{Firing, Pending, Resolved};
-    use basic_agent_api_types::exact::{Finding, Kind};
+    use basic_agent_api_types::finding::{Finding, Kind};
     use basic_agent_api_types::series::UnreachableNode;
 
     use super::super::rules::alert;
@@ -198,9 +183,10 @@ mod tests {
         let (mut ledger, start, mut sent) = (Ledger::default(), Instant::now(), Vec::new());
         for &(second, state, down) in steps {
             let list = AlertList {
-                alerts: Vec::from_iter(
-                    state.map(|state| alert.clone().map(|alert| alerts::Alert { state, ..alert })),
-                ),
+                alerts: Vec::from_iter(state.map(|state| Alert {
+                    state,
+                    ..alert.clone()
+                })),
                 unreachable: Vec::from_iter(down.then(|| UnreachableNode {
                     node: "n1".into(),
                     error: String::new(),

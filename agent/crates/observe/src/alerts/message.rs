@@ -5,8 +5,7 @@
 use std::time::{Duration, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use basic_agent_api_types::alerts::{self, AlertState};
-use basic_agent_api_types::exact::Alert;
+use basic_agent_api_types::alerts::{Alert, AlertState};
 use basic_agent_api_types::{millis, rfc3339};
 use basic_agent_config::WebFormat::{self, Alertmanager, DingTalk, Feishu, Slack, WeCom, Webhook};
 use basic_agent_config::{Destination, Printable, PrivateUrl, Receiver};
@@ -16,7 +15,6 @@ use ring::hmac;
 use serde_json::{Value, json};
 
 use super::email;
-use super::merge::identity;
 use super::rules::json_name;
 
 pub(super) const ALERTMANAGER_REPEAT: Duration = Duration::from_secs(30);
@@ -188,20 +186,21 @@ fn subject(cluster: &str, alerts: &[Alert]) -> String {
 }
 
 fn paragraph(alert: &Alert) -> String {
-    let alerts::Alert {
+    let Alert {
         name,
         summary,
         cause,
         next,
         since,
         ..
-    } = &alert.released;
+    } = alert;
     let (state, severity) = (
         json_name(alert.state).to_uppercase(),
         json_name(alert.severity),
     );
     let node = alert.node.as_deref().unwrap_or("cluster");
     let mut text = format!("\n\n[{state}] {name} ({severity}, {node})\n{summary}\nSince: {since}");
+    // Upgrade from 0.2.0: an alert that it has sent is named after its former code until it resolves.
     if alert.kind != *name {
         text.push_str(&format!("\nKind: {}", alert.kind));
     }
@@ -220,8 +219,8 @@ fn for_alertmanager(alert: &Alert, cluster: &str, now: SystemTime) -> Value {
             labels[name] = json!(value);
         }
     }
-    // Alertmanager identifies an alert by its labels, so only a second kind with the same ones gets another.
-    if identity(alert) != alert.id {
+    // Upgrade from 0.2.0: it tells two kinds of one code apart by a suffix of the id, and Alertmanager needs a label for that.
+    if alert.id.contains('-') {
         labels["id"] = json!(alert.id);
     }
     let ends = if alert.state == AlertState::Resolved {
@@ -293,7 +292,7 @@ fn robot_outcome(response: &[u8], [code_key, message_key]: [&str; 2]) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use basic_agent_api_types::exact::{Finding, Kind};
+    use basic_agent_api_types::finding::{Finding, Kind};
 
     use super::super::rules::alert;
     use super::*;
@@ -330,16 +329,15 @@ mod tests {
     }
 
     #[test]
-    fn alertmanager_keeps_the_released_labels_and_tells_two_kinds_apart() {
+    fn alertmanager_gets_the_kind_as_the_name_and_an_id_only_with_a_suffix() {
         let mut alert = alert(Finding::error(Kind::DatabaseDrift, ""), "n1");
         let sent = for_alertmanager(&alert, "c", SystemTime::now());
-        let released =
-            json!({"alertname": "database", "cluster": "c", "severity": "error", "node": "n1"});
-        assert_eq!(sent["labels"], released);
+        let labels = json!({"alertname": "database-drift", "cluster": "c", "severity": "error", "node": "n1"});
+        assert_eq!(sent["labels"], labels);
         assert_eq!(sent["annotations"]["kind"], "database-drift");
         alert.id.push_str("-database-drift");
         let second = for_alertmanager(&alert, "c", SystemTime::now());
-        assert_ne!(second["labels"], released);
+        assert_ne!(second["labels"], labels);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 mod coverage;
 mod email;
+mod former_codes;
 mod ledger;
 mod merge;
 mod message;
@@ -22,8 +23,10 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Instant;
 
-use basic_agent_api_types::alerts::{self, AlertReceiverStatus, AlertRules, AlertState};
-use basic_agent_api_types::exact::{Alert, AlertList, ClusterFindings, Finding, Kind, WithKind};
+use basic_agent_api_types::alerts::{
+    Alert, AlertList, AlertReceiverStatus, AlertRules, AlertState, ClusterFindings,
+};
+use basic_agent_api_types::finding::{Finding, Kind, Severity};
 use basic_agent_config::{AlertsConfig, Config};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::operations::AuditLog;
@@ -77,12 +80,23 @@ impl Alerts {
     ) -> Self {
         let local = Arc::<Mutex<Report>>::default();
         let (report, own, source) = (Arc::clone(&local), settings.clone(), monitor.clone());
-        rpc.handle(REPORT, move |()| ready(Ok(report.lock().clone())));
+        rpc.handle(REPORT, move |()| {
+            let mut report = report.lock().clone();
+            report
+                .alerts
+                .iter_mut()
+                .for_each(former_codes::encode_alert);
+            ready(Ok(report))
+        });
         rpc.handle(RECEIVERS, move |()| {
             let names = Vec::from_iter(own.borrow().alerts.receivers.keys().cloned());
             ready(Ok(names))
         });
-        rpc.handle(FINDINGS, move |()| ready(Ok(source.exact_findings())));
+        rpc.handle(FINDINGS, move |()| {
+            let mut findings = source.findings();
+            findings.iter_mut().for_each(former_codes::encode_finding);
+            ready(Ok(findings))
+        });
         Self {
             silences: Silences {
                 records: records.clone(),
@@ -109,11 +123,10 @@ impl Alerts {
             loop {
                 tokio::time::sleep(self.config().interval).await;
                 let (config, now) = (self.config(), Instant::now());
-                let findings = self.monitor.exact_findings().into_iter().chain(notices());
+                let findings = self.monitor.findings().into_iter().chain(notices());
                 let exceeded =
                     rates.exceeded(&config.rules, &self.exposition(&config), self.node(), now);
-                let alerts =
-                    evaluator.evaluate(&config, self.node(), findings.chain(exceeded), now);
+                let alerts = evaluator.evaluate(&config, self.node(), findings, exceeded, now);
                 self.local.lock().alerts = alerts;
             }
         };
@@ -134,25 +147,18 @@ impl Alerts {
     }
 
     /// The alerts of all nodes, each once.
-    pub async fn list(&self) -> alerts::AlertList {
-        let list = self.exact_list().await;
-        alerts::AlertList {
-            alerts: Alert::strip(list.alerts),
-            silences: list.silences,
-            receivers: list.receivers,
-            unreachable: list.unreachable,
-        }
-    }
-
-    /// [`Alerts::list`] with kinds.
-    pub async fn exact_list(&self) -> AlertList {
+    pub async fn list(&self) -> AlertList {
         let (reports, unreachable) =
             fan_out::split::<Report>(self.rpc.call_all(REPORT, &(), fan_out::TIMEOUT).await);
         // A failing store must not hide the alerts about it.
         let silences = self.silences.active().unwrap_or_default();
         let mut receivers = Vec::new();
-        let reports = reports.into_iter().map(|(node, report)| {
+        let reports = reports.into_iter().map(|(node, mut report)| {
             receivers.extend(report.receivers);
+            report
+                .alerts
+                .iter_mut()
+                .for_each(former_codes::decode_alert);
             (node, report.alerts)
         });
         AlertList {
@@ -164,19 +170,13 @@ impl Alerts {
     }
 
     /// The current findings of all nodes, each once.
-    pub async fn cluster_findings(&self) -> alerts::ClusterFindings {
-        let list = self.exact_cluster_findings().await;
-        alerts::ClusterFindings {
-            findings: WithKind::strip(list.findings),
-            unreachable: list.unreachable,
-        }
-    }
-
-    /// [`Alerts::cluster_findings`] with kinds.
-    pub async fn exact_cluster_findings(&self) -> ClusterFindings {
-        let (nodes, unreachable) = fan_out::split::<Vec<Finding>>(
+    pub async fn cluster_findings(&self) -> ClusterFindings {
+        let (mut nodes, unreachable) = fan_out::split::<Vec<Finding>>(
             self.rpc.call_all(FINDINGS, &(), fan_out::TIMEOUT).await,
         );
+        for (_, findings) in &mut nodes {
+            findings.iter_mut().for_each(former_codes::decode_finding);
+        }
         ClusterFindings {
             findings: merge::findings(nodes),
             unreachable,
@@ -186,7 +186,7 @@ impl Alerts {
     /// Sends a test alert from this node. `None` if it has no such receiver.
     pub async fn test(&self, name: &str) -> Option<AlertReceiverStatus> {
         let receiver = self.config().receivers.remove(name)?;
-        let finding = rules::custom("test", "this is a test notification")
+        let finding = Finding::named(Severity::Warning, "test", "this is a test notification")
             .cause("basic-agent alerts test")
             .next("nothing");
         let mut alert = rules::alert(finding, self.node());
@@ -224,7 +224,7 @@ impl Alerts {
 }
 
 impl Monitored for Alerts {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let failing = |AlertReceiverStatus {
                            name, error, node, ..
                        }: &AlertReceiverStatus| {

@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::alerts::AlertReceiverStatus;
-use basic_agent_api_types::exact::AlertList;
+use basic_agent_api_types::alerts::{AlertList, AlertReceiverStatus};
 use basic_agent_config::{Destination, Receiver, WebFormat};
 use basic_agent_control::owner;
 use basic_agent_control::records::{RecordError, Records, Table};
@@ -39,7 +38,7 @@ pub(super) async fn run(alerts: &Alerts) {
         let owned = owned(alerts).await;
         notifiers.retain(|name, _| owned.contains_key(name));
         if !notifiers.is_empty() {
-            let list = alerts.exact_list().await;
+            let list = alerts.list().await;
             join_all(
                 notifiers
                     .iter_mut()
@@ -164,8 +163,7 @@ impl Notifier {
     }
 }
 
-/// An agent without kinds reads only `RECEIVER:ID`. It would never list an id with a suffix, and so would send that
-/// alert's resolution while the problem lasts.
+/// Upgrade from 0.2.0: it stores an id that has a suffix with another separator, and that record must be found.
 fn key(name: &str, id: &str) -> String {
     let separator = if id.contains('-') { '/' } else { ':' };
     format!("{name}{separator}{id}")
@@ -185,8 +183,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_agent_without_kinds_does_not_adopt_an_alert_with_a_suffix() {
+    fn a_record_has_the_key_under_which_0_2_0_stores_it() {
         assert_eq!(key("on-call", "0a1b"), "on-call:0a1b");
-        assert!(!key("on-call", "0a1b-database-drift").starts_with("on-call:"));
+        assert_eq!(key("on-call", "0a1b-drift"), "on-call/0a1b-drift");
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::alerts::{NewSilence, Silence};
-use basic_agent_api_types::exact::Alert;
+use basic_agent_api_types::alerts::{Alert, NewSilence, Silence};
+use basic_agent_api_types::finding::Kind;
 use basic_agent_api_types::rfc3339;
 use basic_agent_config::durations::parse_duration;
 use basic_agent_control::operations::{Actor, AuditEntry, AuditLog};
@@ -118,15 +118,15 @@ impl Silences {
     }
 }
 
-/// The id of a silence that matches the alert.
-///
-/// A kind is stored as the `name`. An agent without kinds finds no alert of that name, so it silences nothing.
+/// The id of a silence that matches the alert. Its name is the alert's kind, or the group of that kind.
 pub(super) fn matching(silences: &[Silence], alert: &Alert) -> Option<String> {
+    let group = Kind::named(&alert.kind).and_then(Kind::group);
+    let group = group.map(|group| group.to_string());
     let matches = |silence: &&Silence| {
         silence
             .name
             .as_ref()
-            .is_none_or(|name| *name == alert.name || *name == alert.kind)
+            .is_none_or(|name| *name == alert.kind || Some(name) == group.as_ref())
             && (silence.node.is_none() || silence.node == alert.node)
     };
     silences

@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::exact::Finding;
+use basic_agent_api_types::finding::{Finding, Severity};
 use basic_agent_config::AlertRule;
-
-use super::rules::custom;
 
 /// The period over which a counter's rate is taken.
 const RATE_WINDOW: Duration = Duration::from_secs(60);
@@ -54,7 +52,8 @@ impl Rates {
                         (value * 1e4).round() / 1e4,
                         if is_counter { " per second" } else { "" },
                     );
-                    let mut finding = custom(name, format!("{metric}{labels} is {value}{unit}"))
+                    let fact = format!("{metric}{labels} is {value}{unit}");
+                    let mut finding = Finding::named(Severity::Warning, name, fact)
                         .about(node)
                         .cause(condition(rule))
                         .next(RUNBOOK);

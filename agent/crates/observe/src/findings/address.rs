@@ -102,9 +102,7 @@ mod tests {
         }
         std::fs::write(data_dir.join(FILE_NAME), "192.0.2.1").unwrap();
         assert!(lost(data_dir, behind_nat, &[]).is_some());
-        let next = finding(behind_nat, Some([10, 0, 0, 7].into()))
-            .released
-            .next;
+        let next = finding(behind_nat, Some([10, 0, 0, 7].into())).next;
         assert!(
             next.contains("configure --set peer.advertise=10.0.0.7:9400`"),
             "{next}"

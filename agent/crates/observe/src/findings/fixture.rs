@@ -159,7 +159,7 @@ impl Fixture {
     pub(super) fn only(&self, kind: Kind) -> Finding {
         let findings = self.findings();
         match findings.as_slice() {
-            [finding] if finding.kind == kind.to_string() => finding.clone(),
+            [finding] if finding.is(kind) => finding.clone(),
             other => panic!("expected one {kind}, found {other:#?}"),
         }
     }

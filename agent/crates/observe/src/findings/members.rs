@@ -264,7 +264,7 @@ mod tests {
         );
         let other = fixture.member("n3");
         (other.state, other.live) = (MemberState::Failed, false);
-        let facts = Vec::from_iter(fixture.findings().into_iter().map(|it| it.released.fact));
+        let facts = Vec::from_iter(fixture.findings().into_iter().map(|found| found.fact));
         for member in ["n2", "n3"] {
             let expected = format!("n1 cannot reach member {member}, nor any other");
             assert!(facts.contains(&expected), "{facts:?}");

@@ -26,8 +26,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::exact::{Finding, Kind};
-use basic_agent_api_types::finding::Severity;
+use basic_agent_api_types::finding::{Finding, Kind, Severity};
 use basic_agent_control::health::LocalHealth;
 use basic_balancer::EndpointSnapshot;
 use basic_membership::{AnnouncedState, Diagnostics, Member, NodeId, RosterEntry};
@@ -118,7 +117,7 @@ pub(super) fn all(facts: &Facts<'_>) -> Vec<Finding> {
         .chain(keys::findings(facts))
         .collect();
     // Stable: members stay in the order of their ids.
-    findings.sort_by_key(|finding| (finding.severity, finding.code));
+    findings.sort_by_cached_key(urgency);
     findings
 }
 
@@ -162,15 +161,21 @@ fn status_command(member: &Member) -> String {
 
 /// Sorts what visitors get before its causes, in lists of findings and of alerts.
 pub(crate) fn precedence(kind: &str) -> impl Ord + use<> {
-    use basic_agent_api_types::exact::Kind;
     Kind::named(kind) != Some(Kind::SiteDown)
+}
+
+/// Sorts the most urgent finding first. Within a severity, the kinds that only a newer agent knows come last.
+pub(crate) fn urgency(finding: &Finding) -> impl Ord + use<> {
+    let rank = finding
+        .family()
+        .map_or(usize::MAX, |family| family as usize);
+    (precedence(&finding.kind), finding.severity, rank)
 }
 
 #[cfg(test)]
 mod tests {
     use super::fixture::Fixture;
     use super::*;
-    use basic_agent_api_types::finding::Code;
     use basic_membership::MemberState;
 
     #[test]
@@ -188,14 +193,10 @@ mod tests {
             free: 0,
             total: 1 << 40,
         });
-        let codes: Vec<Code> = fixture.findings().iter().map(|found| found.code).collect();
+        let kinds = Vec::from_iter(fixture.findings().into_iter().map(|found| found.kind));
         assert_eq!(
-            codes,
-            [
-                Code::DiskNearlyFull,
-                Code::MemberFailed,
-                Code::MemberSuspect
-            ]
+            kinds,
+            ["disk-nearly-full", "member-failed", "member-suspect"]
         );
     }
 

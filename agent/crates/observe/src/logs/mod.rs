@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use basic_agent_api_types::exact::Finding;
+use basic_agent_api_types::finding::Finding;
 use basic_agent_api_types::logs::LogPage;
 use basic_agent_config::LogStoreConfig;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -151,7 +151,7 @@ impl Logs {
 }
 
 impl Monitored for Logs {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         self.shared.findings.lock().clone()
     }
 

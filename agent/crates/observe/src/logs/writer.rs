@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant, SystemTime};
 use std::{io, mem, thread};
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::{LogStoreConfig, Printable};
 use basic_agent_control::os::resources::DiskSpace;
 use basic_os::lines::LINE_BYTES_MAX;

@@ -14,7 +14,6 @@ use std::time::{Instant, SystemTime};
 
 use basic_agent_api_types::candidacy::{self, ConditionKind, Duty, NodeCondition};
 use basic_agent_api_types::database::DatabaseStatus;
-use basic_agent_api_types::exact::Finding;
 use basic_agent_api_types::status::{self, App, Peer, Replication, Status};
 use basic_agent_api_types::{duration_ms, rfc3339};
 use basic_agent_control::operations::decision::Order;
@@ -84,15 +83,6 @@ impl Monitor {
 
     /// The full status. Reads the disk.
     pub fn status(&self) -> Status {
-        let (status, findings) = self.exact_status();
-        Status {
-            findings: Finding::strip(findings),
-            ..status
-        }
-    }
-
-    /// The status without its findings, and those with their kinds.
-    pub fn exact_status(&self) -> (Status, Vec<Finding>) {
         let sources = self.sources();
         let members: Vec<Member> = sources.cluster.members().iter().cloned().collect();
         let known = sources.cluster.roster();
@@ -152,7 +142,7 @@ impl Monitor {
             now: SystemTime::now(),
         });
         findings.extend(sqlite_access::finding(&config));
-        findings.extend(self.features().flat_map(|feature| feature.exact_findings()));
+        findings.extend(self.features().flat_map(|feature| feature.findings()));
         findings::excuse_updates(&mut findings, &members);
         findings = findings::group(findings);
         let is_alone = !members.iter().any(|it| it.live && !it.is_self);
@@ -162,13 +152,7 @@ impl Monitor {
         {
             findings = vec![lost.about(&sources.cluster.identity().id)];
         }
-        findings.sort_by_key(|finding| {
-            (
-                findings::precedence(&finding.kind),
-                finding.severity,
-                finding.code,
-            )
-        });
+        findings.sort_by_cached_key(findings::urgency);
         let peers = sources.replica.lags().into_iter().filter_map(|lag| {
             // In a cluster too large for a full mesh, most peers have no direct link and are
             // omitted.
@@ -197,7 +181,7 @@ impl Monitor {
             latency_ms: health.latency.map(|latency| latency.as_secs_f64() * 1e3),
         };
         let lacks_app = config.node.is_witness() || config.node.is_dormant();
-        let status = Status {
+        Status {
             cluster: sources.config.node.cluster.to_string(),
             own_id: sources.cluster.identity().id.to_string(),
             state: announced.as_str().into(),
@@ -238,9 +222,8 @@ impl Monitor {
             }),
             writes_refused: sources.replica.writes_refused().map(|why| why.to_string()),
             identity_conflict: conflict.map(vitals::conflict),
-            findings: Vec::new(),
-        };
-        (status, findings)
+            findings,
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::{Config, PrivateUrl};
 use basic_agent_control::instrumentation::spans::{Change, DeliverySpan, DeliveryTracer};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -208,7 +208,7 @@ impl DeliveryTracer for Traces {
 }
 
 impl Monitored for Traces {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let status = &self.queue.status;
         let finding = |error: &String| {
             Finding::warning(Kind::TracesLost, "spans do not reach the trace collector")

@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::exact::{Finding, Kind};
 use basic_agent_api_types::files::ListenerState;
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::rfc3339;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 
@@ -23,7 +23,7 @@ pub(super) struct Counters {
 }
 
 impl Monitored for Files {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         for topic in &self.0.topics {
             let id = topic.key();
@@ -78,7 +78,7 @@ impl Monitored for Files {
                 );
             }
         }
-        findings.sort_by(|a, b| (a.code, &a.fact).cmp(&(b.code, &b.fact)));
+        findings.sort_by_cached_key(|finding| (finding.family(), finding.fact.clone()));
         findings.truncate(FINDINGS_MAX);
         findings
     }

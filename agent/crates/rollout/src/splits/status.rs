@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::migration::{
     Migration, MigrationGroup, MigrationState, MigrationStatus,
 };
@@ -109,7 +109,7 @@ impl Splits {
 }
 
 impl Monitored for Splits {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let Some(Applied { current, split, .. }) = self.applied() else {
             return Vec::new();
         };

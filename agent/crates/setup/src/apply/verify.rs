@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_api_types::finding::{Code, Finding};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::safety::Safety;
 use basic_agent_api_types::status::Status;
 use basic_agent_backup::restore::{Purpose, Recovery};
@@ -75,7 +75,7 @@ pub(crate) fn service(
     settings: &Settings,
     began: SystemTime,
     goal: Goal,
-    known: &[Code],
+    known: &[Kind],
     is_recovery: bool,
     output: &mut dyn Operator,
 ) -> Result<()> {
@@ -145,7 +145,7 @@ pub(crate) fn service(
             }
             _ => return Ok(()),
         };
-        let has_failed = error.is_some_and(|it| it.code == Code::AppCrashLoop);
+        let has_failed = error.is_some_and(|error| error.is(Kind::AppCrashLoop));
         let is_stalled = waiting.is_stalled(used_bytes(settings), Instant::now());
         if has_failed || is_stalled || fine_at.elapsed() > TROUBLE_MAX {
             let message = format!(
@@ -195,21 +195,22 @@ pub(crate) fn recovered_site(
 fn obstacle<'a>(
     status: &'a Status,
     goal: Goal,
-    known: &[Code],
+    known: &[Kind],
     is_recovery: bool,
 ) -> Option<&'a Finding> {
     if is_recovery && status.ready {
         return None;
     }
-    let matters = |finding: &&Finding| match finding.code {
+    let matters = |finding: &&Finding| match finding.family() {
         // The node serves without its backups and without a lost member, and `status` reports those.
-        Code::BackupFailed | Code::MemberFailed => false,
+        Some(Kind::BackupFailed | Kind::MemberFailed) => false,
         // The old hosts still send to the address of a former member, on which a recovery or a rehearsal may run.
-        Code::StrangeAgent if status.ready => false,
-        Code::AppUnhealthy if goal == Goal::ReadyWithoutApp => false,
+        Some(Kind::StrangeAgent) if status.ready => false,
+        Some(Kind::AppUnhealthy) if goal == Goal::ReadyWithoutApp => false,
         // The other nodes may still have the previous settings.
-        _ if goal == Goal::Reconfigured => {
-            finding.node.as_ref() == Some(&status.own_id) && !known.contains(&finding.code)
+        family if goal == Goal::Reconfigured => {
+            let is_known = family.is_some_and(|family| known.contains(&family));
+            finding.node.as_ref() == Some(&status.own_id) && !is_known
         }
         _ => true,
     };
@@ -227,7 +228,7 @@ fn activity(status: &Status) -> String {
     let finding = status
         .findings
         .iter()
-        .find(|it| it.code == Code::CatchingUp);
+        .find(|finding| finding.family() == Some(Kind::CatchingUp));
     match (own, finding) {
         (Some(own), _) => match own.problems.first() {
             Some(problem) => format!("its database is {}: {problem}", own.state),
@@ -337,8 +338,8 @@ mod tests {
 
     #[test]
     fn a_recovery_is_not_undone_for_what_fails_on_a_ready_node() {
-        for code in [Code::AppNotRunning, Code::AppUnhealthy, Code::AppCrashLoop] {
-            let failure = Finding::new(Severity::Error, code, "it is failing");
+        for kind in [Kind::AppNotRunning, Kind::AppUnhealthy, Kind::AppCrashLoop] {
+            let failure = Finding::new(Severity::Error, kind, "it is failing");
             let mut status = Status {
                 ready: true,
                 findings: vec![failure.clone()],

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::Loaded;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::operations::AuditLog;
@@ -159,7 +159,7 @@ impl Follower {
 }
 
 impl Monitored for Follower {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         self.findings.borrow().clone()
     }
 

@@ -90,7 +90,7 @@ pub fn apply(change: &Change, output: &mut dyn Operator) -> Result<()> {
         service: Some(&service),
         known: findings
             .filter(|it| it.is_error())
-            .map(|it| it.code)
+            .filter_map(|finding| finding.family())
             .collect(),
         ..Work::new(&node, output)
     };

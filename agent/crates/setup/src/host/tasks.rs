@@ -8,7 +8,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_api_types::finding::Code;
+use basic_agent_api_types::finding::Kind;
 use basic_agent_backup::restore::Recovery;
 use basic_agent_compose::release::is_snapshot_outdated;
 use basic_agent_wiring::databases::advice_for;
@@ -55,7 +55,7 @@ pub(crate) struct Work<'a> {
     /// When the agent was started.
     pub(crate) began: SystemTime,
     /// The errors that the previous agent has reported.
-    pub(crate) known: Vec<Code>,
+    pub(crate) known: Vec<Kind>,
 }
 
 impl<'a> Work<'a> {

@@ -5,7 +5,7 @@ use std::io::{IsTerminal as _, stdin};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use basic_agent_api_types::exact::Finding;
+use basic_agent_api_types::finding::Finding;
 use basic_agent_host::files::PathFacts as _;
 use parking_lot::Mutex;
 use toml_edit::{Array, InlineTable};

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::time::Duration;
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
@@ -165,7 +165,7 @@ fn is_equal(nodes: &[NodeReport]) -> bool {
 }
 
 impl Monitored for Operator {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let node = &self.cluster.identity().id;
         let mut findings = Vec::new();
         for directory in self.status() {

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::{Settings, WebServerKind};
 use basic_agent_control::conditions::{Conditions, Observer};
 use basic_os::unit;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_api_types::exact::{Finding, Kind};
+use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::public::AddressList;
 use basic_agent_config::{Loaded, Settings, WITNESS_LABEL};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -246,7 +246,7 @@ impl SiteWatch {
 }
 
 impl Monitored for SiteWatch {
-    fn exact_findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Finding> {
         let settings = self.settings();
         let mut findings = self.on_one_host(&settings);
         findings.extend(self.of_names.lock().iter().cloned());
