@@ -144,7 +144,9 @@ def test_thresholds_durations_silences_and_reload(agents, receiver):
 def test_a_silence_and_a_rule_of_one_kind_spare_the_others_of_its_group(agents, receiver):
     def sent():
         alerts = received(receiver, "/")
-        decisions = [each for each in alerts if each["name"] in ("member-drained", "member-weight-zero")]
+        decisions = [
+            each for each in alerts if each["name"] in ("member-drained", "member-weight-zero")
+        ]
         return [(each["kind"], each["severity"]) for each in decisions]
 
     first, second, _ = agents

@@ -128,7 +128,7 @@ struct Roles {
     standbys: usize,
 }
 
-/// `None` if the agent does not respond, which the handover's own request then reports.
+/// `None` if the agent does not report them.
 async fn roles(client: &Client) -> Option<Roles> {
     let request = client.get(Target::new("/v1/writer"));
     let response = timeout(STANDBY_TIMEOUT, request).await.ok()?.ok()?;
@@ -149,9 +149,15 @@ fn in_sync(status: &DatabaseStatus) -> usize {
 
 /// A new writer has no in-sync standby at first. Until it has, `status` warns, and another handover is refused.
 async fn await_standbys(client: &Client, writer: &str, before: Option<Roles>, output: &mut Output) {
-    let Some(before) = before.filter(|it| it.standbys > 0) else {
+    let Some(before) = before else {
+        output.remark(
+            "warning: cannot tell whether the standbys are in sync again; see `basic-agent status`",
+        );
         return;
     };
+    if before.standbys == 0 {
+        return;
+    }
     let is_restored =
         |now: Roles| now.writer.as_deref() == Some(writer) && now.standbys >= before.standbys;
     let restored = async {

@@ -30,6 +30,7 @@ mod exported;
 mod files;
 mod flags;
 mod follow;
+mod gaps;
 mod handover;
 mod help;
 mod https;

@@ -4,18 +4,22 @@ use std::time::SystemTime;
 
 use basic_agent_api_types::public::{AddressList, AddressStatus, Proof, ProofList, StoreStatus};
 
-use crate::client::{Client, ClientError, Target};
+use crate::client::{Client, Target};
+use crate::gaps::Gaps;
 use crate::output::{Output, shown};
 use crate::time::age_of;
 
-/// An older agent lacks both routes, and then there are no lines.
-pub(super) async fn lines(client: &Client) -> String {
-    let addresses = client.get(Target::new("/v1/addresses")).await.ok();
-    let list: AddressList = addresses.and_then(|it| it.json().ok()).unwrap_or_default();
+pub(super) async fn lines(client: &Client, gaps: &mut Gaps) -> String {
+    let list: Option<AddressList> = gaps
+        .get(client, "/v1/addresses", "the site's addresses and stores")
+        .await;
+    let list = list.unwrap_or_default();
     let stores = list.stores.iter();
     let stores = stores.map(|store| ("store", Some(describe_store(store))));
-    let proofs = client.get(Target::new("/v1/writer/proofs")).await.ok();
-    let proofs = proofs.and_then(|it| describe_proofs(&it.json().ok()?, SystemTime::now()));
+    let proofs: Option<ProofList> = gaps
+        .get(client, "/v1/writer/proofs", "the tests of the standbys")
+        .await;
+    let proofs = proofs.and_then(|proofs| describe_proofs(&proofs, SystemTime::now()));
     let line =
         |(name, text): (&str, Option<String>)| Some(format!("{name:<12} {}\n", shown(&text?)));
     [("addresses", describe_addresses(&list))]
@@ -26,12 +30,11 @@ pub(super) async fn lines(client: &Client) -> String {
         .collect()
 }
 
-/// The stores that stay on one host, for a warning. An older agent has none. Any other failure is a warning itself.
+/// The stores that stay on one host, for a warning. A failure is a warning itself.
 pub(super) async fn stores(client: &Client, output: &mut Output) -> Vec<StoreStatus> {
     let response = client.get(Target::new("/v1/addresses")).await;
     match response.and_then(|it| it.json::<AddressList>()) {
         Ok(list) => list.stores,
-        Err(ClientError::Refused { refusal }) if refusal.status() == 404 => Vec::new(),
         Err(error) => {
             output.remark(format_args!(
                 "warning: cannot tell whether a store stays on one host: {error}"

@@ -11,6 +11,7 @@ use basic_agent_api_types::alerts::{ClusterFinding, ClusterFindings};
 use basic_agent_api_types::app_reason::AppReason;
 use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::inspection::Inspection;
+use basic_agent_api_types::members::Members;
 use basic_agent_api_types::proxy::Endpoint;
 use basic_agent_api_types::safety::Safety;
 use basic_agent_api_types::status::Status as Report;
@@ -21,6 +22,7 @@ use basic_agent_control::os::resources::bytes;
 use super::CliError;
 use super::client::{Client, Target};
 use super::flags::{ClientArgs, FormatArgs};
+use super::gaps::Gaps;
 use super::output::{Colour, Output, shown};
 use super::sync::SILENT_MS;
 use super::time::{age, age_of, span};
@@ -54,69 +56,10 @@ impl Status {
             output.document(&response.body)?;
         }
         let status: Report = response.json()?;
-        let mut standby = None;
-        if !self.format.json && !status.ready {
-            standby = crate::backup::standby_line(client).await;
-        }
-        if let Some(mut text) = standby {
-            for finding in &status.findings {
-                let _ = write!(
-                    text,
-                    "\n{}",
-                    describe_finding(finding, SystemTime::now(), output)
-                );
-            }
-            output.text(&text)?;
-        } else if !self.format.json {
-            // An older agent has neither route.
-            let inspection = client.get(Target::new("/v1/inspection")).await.ok();
-            let inspection = inspection.and_then(|response| response.json().ok());
-            let safety = client.get(Target::new("/v1/safety")).await.ok();
-            let safety = safety.and_then(|response| response.json::<Safety>().ok());
-            if is_witness(client, &status).await {
-                output.text("data: this node is a witness, and has none; `status` on another node reports whether it is safe\n")?;
-            } else if let Some(safety) = safety {
-                let refusal = status.writes_refused.as_deref();
-                output.text(&crate::safety::line(
-                    &safety,
-                    refusal,
-                    SystemTime::now(),
-                    output,
-                ))?;
-            }
-            let mut findings = status.findings.clone();
-            match findings_of_others(client, &status.own_id).await {
-                Ok(others) => findings = merged(findings, &status.own_id, others),
-                Err(error) => output.remark(format_args!(
-                    "warning: the other nodes' findings are unknown: {error}"
-                )),
-            }
-            let is_brief = output.is_terminal()
-                && !self.all
-                && status.ready
-                && !findings.iter().any(|finding| finding.is_error());
-            output.text(&describe(
-                &status,
-                &findings,
-                &inspection.unwrap_or_default(),
-                is_brief,
-                SystemTime::now(),
-                output,
-            ))?;
-            output.text(&crate::public::lines(client).await)?;
-            // Only an administrator may ask, and an older agent lacks the route.
-            let policy = client.get(Target::new("/v1/access/policy")).await.ok();
-            let policy = policy.and_then(|response| response.json::<AccessPolicy>().ok());
-            for warning in policy.unwrap_or_default().warnings {
-                let line = format!("warning: {}; {}", warning.fact, warning.next);
-                output.text(&format!("{:<12} {}\n", "access", shown(&line)))?;
-            }
-            if is_brief {
-                output.line(&output.paint(
-                    Some(Colour::Faint),
-                    "`basic-agent status --all` shows more.",
-                ))?;
-            }
+        if !self.format.json {
+            let mut gaps = Gaps::default();
+            self.show(&status, client, &mut gaps, output).await?;
+            gaps.report(output);
         }
 
         if status.findings.iter().any(|finding| finding.is_error()) {
@@ -124,36 +67,117 @@ impl Status {
         }
         Ok(())
     }
+
+    /// Prints the status together with what further requests add to it.
+    async fn show(
+        &self,
+        status: &Report,
+        client: &Client,
+        gaps: &mut Gaps,
+        output: &mut Output,
+    ) -> Result<(), CliError> {
+        if !status.ready {
+            let standby = crate::backup::standby_line(client).await;
+            if let Some(Some(mut text)) = gaps.note("whether this is a standby site", standby) {
+                for finding in &status.findings {
+                    let described = describe_finding(finding, SystemTime::now(), output);
+                    let _ = write!(text, "\n{described}");
+                }
+                return output.text(&text);
+            }
+        }
+        let data = data_line(status, client, gaps, output).await;
+        output.text(&data)?;
+
+        let inspection: Option<Inspection> = gaps
+            .get(client, "/v1/inspection", "the app's unreplicated state")
+            .await;
+        let others = findings_of_others(client, &status.own_id, gaps, output).await;
+        let findings = merged(status.findings.clone(), &status.own_id, others);
+        let is_brief = output.is_terminal()
+            && !self.all
+            && status.ready
+            && !findings.iter().any(|finding| finding.is_error());
+        output.text(&describe(
+            status,
+            &findings,
+            &inspection.unwrap_or_default(),
+            is_brief,
+            SystemTime::now(),
+            output,
+        ))?;
+        output.text(&crate::public::lines(client, gaps).await)?;
+        let policy: Option<AccessPolicy> = gaps
+            .get(client, "/v1/access/policy", "the warnings about access")
+            .await;
+        for warning in policy.into_iter().flat_map(|policy| policy.warnings) {
+            let line = format!("warning: {}; {}", warning.fact, warning.next);
+            output.text(&format!("{:<12} {}\n", "access", shown(&line)))?;
+        }
+        if is_brief {
+            output.line(&output.paint(
+                Some(Colour::Faint),
+                "`basic-agent status --all` shows more.",
+            ))?;
+        }
+        Ok(())
+    }
 }
 
-/// A witness knows nothing about the database, so its own judgement of the data's safety would be wrong.
-async fn is_witness(client: &Client, status: &Report) -> bool {
+/// Whether the data is safe. Scripts look for this line, so it is printed even if the answer is unknown.
+async fn data_line(
+    status: &Report,
+    client: &Client,
+    gaps: &mut Gaps,
+    output: &mut Output,
+) -> String {
+    // A witness knows nothing about the database, so its own judgement of the data's safety would be wrong.
+    let safety: Option<Safety> = match is_witness(client, status, gaps).await {
+        Some(true) => {
+            return "data: this node is a witness, and has none; `status` on another node reports whether it is safe\n".to_owned();
+        }
+        Some(false) => gaps.get(client, "/v1/safety", "the data's safety").await,
+        None => None,
+    };
+    let refusal = status.writes_refused.as_deref();
+    match safety {
+        Some(safety) => crate::safety::line(&safety, refusal, SystemTime::now(), output),
+        None => {
+            let unknown = output.paint(Some(Colour::Doubtful), "its safety is unknown");
+            format!("data: {unknown}\n")
+        }
+    }
+}
+
+/// `None` if that cannot be found out.
+async fn is_witness(client: &Client, status: &Report, gaps: &mut Gaps) -> Option<bool> {
     // Only a node without an app can be one, which spares the others a request.
     if reported(&status.app).is_some() {
-        return false;
+        return Some(false);
     }
-    let response = client.get(Target::new("/v1/members")).await.ok();
-    let members = response.and_then(|it| it.json::<basic_agent_api_types::members::Members>().ok());
-    members.is_some_and(|it| {
-        let own = it.members.iter().find(|member| member.id == status.own_id);
-        own.is_some_and(|own| own.labels.contains_key(basic_agent_config::WITNESS_LABEL))
-    })
+    let Members { members, .. } = gaps
+        .get(client, "/v1/members", "whether this node is a witness")
+        .await?;
+    let own = members.iter().find(|member| member.id == status.own_id);
+    Some(own.is_some_and(|own| own.labels.contains_key(basic_agent_config::WITNESS_LABEL)))
 }
 
 /// What only other nodes know, such as a failed job or backup on the writer. It does not affect the exit code.
 async fn findings_of_others(
     client: &Client,
     own: &str,
-) -> Result<Vec<ClusterFinding>, crate::ClientError> {
-    let mut others = match client.get(Target::new("/v1/findings")).await {
-        // An older agent lacks the route, and another account may read only this node's status.
-        Err(crate::ClientError::Refused { refusal }) if refusal.status().is_client_error() => {
-            return Ok(Vec::new());
-        }
-        response => response?.json::<ClusterFindings>()?.findings,
-    };
-    others.retain(|it| !it.reported_by.is_empty() && it.reported_by.iter().all(|node| node != own));
-    Ok(others)
+    gaps: &mut Gaps,
+    output: &mut Output,
+) -> Vec<ClusterFinding> {
+    let all: Option<ClusterFindings> = gaps
+        .get(client, "/v1/findings", "the other nodes' findings")
+        .await;
+    let all = all.unwrap_or_default();
+    crate::logs::report_unreachable(&all.unreachable, output);
+    all.findings
+        .into_iter()
+        .filter(|finding| finding.reported_by.iter().all(|node| node != own))
+        .collect()
 }
 
 /// Adds the other nodes' findings. One that reads the same for several nodes is shown once, with their names.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use basic_agent_api_types::alerts::ClusterFindings;
 use basic_agent_api_types::autopilot::BackupReport;
 use basic_agent_api_types::finding::Kind;
 use basic_agent_api_types::members::{Member, Members};
@@ -147,7 +148,7 @@ impl SetUp {
             if report.directory == self.url.to_string() && !report.files.is_empty() && has_log {
                 return Ok(());
             }
-            match report.error.or(log_failure(client).await) {
+            match report.error.or(log_failure(client).await?) {
                 Some(error) if last_sound.elapsed() > FAILURE_MAX => {
                     return Err(failure(format!(
                         "the first backup fails: {}",
@@ -222,13 +223,11 @@ impl Nodes {
 }
 
 /// Why the writer cannot store its log, if it reports that.
-async fn log_failure(client: &Client) -> Option<String> {
-    let response = client.get(Target::new("/v1/findings")).await.ok()?;
-    let json: serde_json::Value = response.json().ok()?;
-    let kind = Kind::ContinuousBackupFailed.to_string();
-    let mut findings = json["findings"].as_array()?.iter();
-    let failed = findings.find(|it| it["kind"] == kind.as_str())?;
-    failed["cause"].as_str().map(str::to_owned)
+async fn log_failure(client: &Client) -> Result<Option<String>, CliError> {
+    let all: ClusterFindings = client.get(Target::new("/v1/findings")).await?.json()?;
+    let mut findings = all.findings.into_iter().map(|reported| reported.finding);
+    let failed = findings.find(|finding| finding.is(Kind::ContinuousBackupFailed));
+    Ok(failed.map(|finding| finding.cause))
 }
 
 fn failure(message: String) -> CliError {

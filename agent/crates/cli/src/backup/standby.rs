@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::CliError;
-use crate::client::{Client, Target};
+use crate::client::{Client, ClientError, Target};
 use crate::flags::ChangeArgs;
 use crate::output::{Output, shown};
 use crate::time::span;
@@ -78,9 +78,13 @@ impl Promote {
 }
 
 /// The first line of `status`, if the agent is a standby site's.
-pub(crate) async fn standby_line(client: &Client) -> Option<String> {
-    let response = client.get(Target::new("/v1/backups/standby")).await.ok()?;
-    let site: StandbySite = response.json().ok()?;
+pub(crate) async fn standby_line(client: &Client) -> Result<Option<String>, ClientError> {
+    let site: StandbySite = match client.get(Target::new("/v1/backups/standby")).await {
+        Err(ClientError::Refused { refusal }) if refusal.code() == "not-configured" => {
+            return Ok(None);
+        }
+        response => response?.json()?,
+    };
     let state = match site.moment.as_deref().zip(site.lag_ms) {
         Some((moment, lag)) => format!(
             "it has the state of {}, {} behind",
@@ -94,10 +98,8 @@ pub(crate) async fn standby_line(client: &Client) -> Option<String> {
         (false, true) => "; the storage has nothing newer",
         (false, false) => "",
     };
-    Some(format!(
-        "standby site for {}: {state}{work}\n",
-        shown(&site.place)
-    ))
+    let place = shown(&site.place);
+    Ok(Some(format!("standby site for {place}: {state}{work}\n")))
 }
 
 /// The agent of a standby site is never ready, and none responds during the restart.

@@ -202,7 +202,8 @@ mod tests {
         status.gossip.last_inbound_ms = inbound_ms;
         Running {
             inspection: None,
-            certificates: Vec::new(),
+            certificates: None,
+            unread: Vec::new(),
             status,
             members: others.then_some(member).into_iter().collect(),
         }

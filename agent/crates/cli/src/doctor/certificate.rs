@@ -45,7 +45,10 @@ pub(super) fn examine_domains(subject: &Subject, https: &HttpsConfig) -> Vec<Che
             };
             return check.seen(&it.cause);
         }
-        let listed = running.certificates.iter().find(|it| it.name == *domain);
+        let Some(certificates) = &running.certificates else {
+            return Check::unknown(name, "the running agent has not listed its certificates");
+        };
+        let listed = certificates.iter().find(|it| it.name == *domain);
         match listed.and_then(|it| it.expires.as_ref()) {
             Some(expires) => Check::ok(name, format!("it expires at {expires}")),
             None => Check::warning(

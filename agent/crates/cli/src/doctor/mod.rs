@@ -147,6 +147,9 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
         &subject.config,
         subject.id.as_deref(),
     ));
+    if let Some(agent) = subject.own_agent() {
+        checks.extend(agent.unread.iter().cloned());
+    }
     // Check the ports before the others, because the check of the advertised address binds one of
     // them again.
     let ports = limited(

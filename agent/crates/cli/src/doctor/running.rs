@@ -11,8 +11,9 @@ use basic_agent_api_types::problem::MEDIA_TYPE;
 use basic_agent_api_types::status::Status;
 use basic_agent_setup::fetch::{API_TIMEOUT, understood};
 use basic_balancer::Target;
-use basic_balancer::get::{self, GetError};
+use basic_balancer::get::{self, GetError, HttpResponse};
 use http::HeaderMap;
+use serde::de::DeserializeOwned;
 
 use super::report::Check;
 use basic_agent_config::{Config, HttpUrl};
@@ -46,7 +47,9 @@ pub(super) struct Running {
     pub(super) status: Status,
     pub(super) members: Vec<Member>,
     pub(super) inspection: Option<Inspection>,
-    pub(super) certificates: Vec<CertificateStatus>,
+    pub(super) certificates: Option<Vec<CertificateStatus>>,
+    /// One check for each request that has failed, because the other checks then know less.
+    pub(super) unread: Vec<Check>,
 }
 
 impl Running {
@@ -63,6 +66,27 @@ impl Running {
             .iter()
             .filter(|member| member.id != self.status.own_id);
         others.filter(|member| member.live != Some(false)).count()
+    }
+
+    /// The body of a successful response. Any other outcome is added to `unread`.
+    fn read<T: DeserializeOwned>(
+        &mut self,
+        subject: &str,
+        response: Result<HttpResponse, GetError>,
+    ) -> Option<T> {
+        let reason = match response {
+            Ok(response) if response.status.is_success() => {
+                match serde_json::from_slice(&response.body) {
+                    Ok(value) => return Some(value),
+                    Err(error) => error.to_string(),
+                }
+            }
+            Ok(response) => format!("it returned {}", response.status),
+            Err(error) => error.to_string(),
+        };
+        let fact = format!("cannot read its {subject}: {reason}");
+        self.unread.push(Check::unknown(NAME, fact));
+        None
     }
 }
 
@@ -84,7 +108,8 @@ pub(super) async fn probe(listen: SocketAddr, credentials: &HeaderMap) -> AtApi 
         Ok(response) => match understood(&response) {
             Some(status) => Running {
                 inspection: None,
-                certificates: Vec::new(),
+                certificates: None,
+                unread: Vec::new(),
                 status,
                 members: Vec::new(),
             },
@@ -103,19 +128,12 @@ pub(super) async fn probe(listen: SocketAddr, credentials: &HeaderMap) -> AtApi 
             return AtApi::Foreign { response };
         }
     };
-    if let Ok(response) = get("/v1/members").await
-        && let Ok(Members { members, .. }) = serde_json::from_slice(&response.body)
-    {
-        running.members = members;
-    }
-    if let Ok(response) = get("/v1/certificates").await
-        && let Ok(CertificateList { items, .. }) = serde_json::from_slice(&response.body)
-    {
-        running.certificates = items;
-    }
-    let inspection = get("/v1/inspection").await.ok();
-    running.inspection =
-        inspection.and_then(|response| serde_json::from_slice(&response.body).ok());
+    let members: Option<Members> = running.read("members", get("/v1/members").await);
+    running.members = members.unwrap_or_default().members;
+    let certificates: Option<CertificateList> =
+        running.read("certificates", get("/v1/certificates").await);
+    running.certificates = certificates.map(|list| list.items);
+    running.inspection = running.read("inspection of the app", get("/v1/inspection").await);
     AtApi::Agent(Box::new(running))
 }
 
@@ -193,8 +211,6 @@ fn own(running: &Running, listen: SocketAddr) -> Check {
 
 #[cfg(test)]
 mod tests {
-    use basic_balancer::get::HttpResponse;
-
     use super::*;
 
     use http::{HeaderMap, StatusCode};
@@ -232,7 +248,8 @@ mod tests {
         };
         let running = Running {
             inspection: None,
-            certificates: Vec::new(),
+            certificates: None,
+            unread: Vec::new(),
             status: Status {
                 own_id: "n1".to_owned(),
                 ..Status::default()
@@ -245,5 +262,20 @@ mod tests {
             ],
         };
         assert_eq!(running.others_live(), 2);
+    }
+
+    #[test]
+    fn a_refusal_is_not_read_as_an_empty_list() {
+        let mut running = Running {
+            inspection: None,
+            certificates: None,
+            unread: Vec::new(),
+            status: Status::default(),
+            members: Vec::new(),
+        };
+        let refusal = response(StatusCode::UNAUTHORIZED, r#"{"status":401}"#);
+        let members: Option<Members> = running.read("members", Ok(refusal));
+        assert!(members.is_none());
+        assert_eq!(running.unread.len(), 1);
     }
 }

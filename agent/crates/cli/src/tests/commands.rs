@@ -10,6 +10,21 @@ const MEMBERS: &str = r#"{"self":"n1","members":[
  {"id":"s1","agent":false,"state":"active","weight":7,"addresses":{"peer":null,"api":null,"app":"10.0.0.9:80"},
   "app":{"healthy":true,"by":"n1"}}]}"#;
 
+/// An agent that has this status, and nothing to report on the other routes that `status` reads.
+fn agent_with(status: &str) -> Server {
+    const SAFETY: &str = r#"{"redundancy":"none","hosts_may_fail":0,"backups":"none","backup_is_offsite":false,"backup_omits":false}"#;
+    const NO_STANDBY: &str = r#"{"code":"not-configured","detail":"no standby site"}"#;
+    let status = status.to_owned();
+    Server::start(move |request| {
+        Reply::Bytes(match request.line.as_str() {
+            "GET /v1/status" => json("200 OK", &status),
+            "GET /v1/safety" => json("200 OK", SAFETY),
+            "GET /v1/backups/standby" => json("409 Conflict", NO_STANDBY),
+            _ => json("200 OK", "{}"),
+        })
+    })
+}
+
 #[test]
 fn members_marks_this_node_and_leaves_unknown_values_blank() {
     let server = Server::answering(json("200 OK", MEMBERS));
@@ -56,8 +71,7 @@ fn json_output_is_the_agents_response_unchanged() {
 
 #[test]
 fn status_reports_a_healthy_cluster() {
-    let server = Server::answering(json(
-        "200 OK",
+    let server = agent_with(
         r#"{"cluster":"c1","self":"n1","state":"active","ready":true,"version":"0.1.0","uptime_seconds":192,
             "members":{"total":3,"active":2,"joining":1,"failed":0},
             "app":{"url":"http://127.0.0.1:9413","healthy":true,"reason":null},
@@ -65,12 +79,13 @@ fn status_reports_a_healthy_cluster() {
               "endpoints":[{"id":"n1","target":"127.0.0.1:9413","admission":"admitted","in_flight":0,"requests":40,"failures":0,"ejected":false}]},
             "sync":{"caught_up":true,"peers":[{"id":"n2","connected":true,"silent_ms":420,"behind":0,"unacknowledged":3,"unacknowledged_ms":4210},{"id":"n3","connected":false,"last_error":"timed out"}]},
             "findings":[]}"#,
-    ));
+    );
     let status = run(&["status", "--api", &server.url()]);
     assert_eq!(status.code, 0);
     assert_eq!(
         status.stdout,
-        "n1 in cluster c1: all is well.\n\n\
+        "data: no host may fail; no backups are scheduled\n\
+         n1 in cluster c1: all is well.\n\n\
          members      3: 2 active, 1 joining\n\
          app          http://127.0.0.1:9413 is healthy\n\
          proxy        127.0.0.1:9412, 120 requests, 0 failed, 2 retried\n\
@@ -102,6 +117,32 @@ fn status_begins_with_the_datas_safety_and_an_outage_with_its_cause() {
 }
 
 #[test]
+fn status_names_what_it_could_not_find_out() {
+    let server = Server::start(|request| {
+        Reply::Bytes(match request.line.as_str() {
+            "GET /v1/status" => json("200 OK", r#"{"ready":true,"app":{"url":"http://app"}}"#),
+            "GET /v1/inspection" => json("403 Forbidden", r#"{"detail":"not allowed"}"#),
+            _ => json("500 Internal Server Error", r#"{"detail":"it failed"}"#),
+        })
+    });
+    let status = run(&["status", "--api", &server.url()]);
+    assert!(
+        status.stdout.starts_with("data: its safety is unknown\n"),
+        "{status:?}"
+    );
+    for gap in [
+        "cannot read the data's safety: ",
+        "cannot read the other nodes' findings: ",
+        "cannot read the site's addresses and stores: ",
+        "cannot read the tests of the standbys: ",
+        "cannot read the warnings about access: ",
+        "lacks the permission: the app's unreplicated state\n",
+    ] {
+        assert!(status.stderr.contains(gap), "{gap}: {status:?}");
+    }
+}
+
+#[test]
 fn status_does_not_show_a_silent_peer_as_connected() {
     let server = Server::answering(json(
         "200 OK",
@@ -118,17 +159,17 @@ fn status_does_not_show_a_silent_peer_as_connected() {
 
 #[test]
 fn status_shows_the_figures_of_a_healthy_cluster() {
-    let server = Server::answering(json(
-        "200 OK",
+    let server = agent_with(
         r#"{"cluster":"c1","self":"n1","ready":true,"members":{"total":3,"active":3},"findings":[],
             "gossip":{"advertised":"10.0.0.1:9400","tick_delay_max_ms":12,"last_inbound_ms":80,"heartbeat_age_max_ms":210,
               "phi_max":1.25,"phi_limit":8.0,"clock_offset_max_ms":-3},
             "disk":{"free_bytes":1073741824,"total_bytes":2147483648}}"#,
-    ));
+    );
     let status = run(&["status", "--api", &server.url()]);
     assert_eq!(
         status.stdout,
-        "n1 in cluster c1: all is well.\n\n\
+        "data: no host may fail; no backups are scheduled\n\
+         n1 in cluster c1: all is well.\n\n\
          members      3: 3 active\n\
          gossip       every live member sent a heartbeat within 210 ms (phi at most 1.2, limit 8)\n\
          \x20            others reached this node at 10.0.0.1:9400 80 ms ago\n\
@@ -143,7 +184,7 @@ fn status_exits_with_1_on_errors_and_with_0_on_warnings() {
     for (severity, code) in [("error", 1), ("warning", 0)] {
         let body =
             format!(r#"{{"self":"n1","findings":[{{"severity":"{severity}","fact":"f"}}]}}"#);
-        let server = Server::answering(json("200 OK", &body));
+        let server = agent_with(&body);
         for flags in [&[][..], &["--json"]] {
             let status = run(&[&["status", "--api", &server.url()], flags].concat());
             assert_eq!(status.code, code, "{status:?}");
@@ -211,15 +252,15 @@ fn doctor_needs_no_agent_and_exits_with_1_if_a_check_fails() {
 
 #[test]
 fn status_reports_each_finding_with_cause_evidence_and_next_command() {
-    let server = Server::answering(json(
-        "200 OK",
+    let server = agent_with(
         r#"{"cluster":"c1","self":"n1","ready":true,"members":{"total":2},"findings":[
             {"severity":"error","fact":"node n2 does not answer","cause":"its agent stopped","evidence":"no heartbeat","next":"scripts/cluster restart 2"},
             {"severity":"newer","code":"newer","newer":1,"fact":"the app is slow\u001b[2J"}]}"#,
-    ));
+    );
     assert_eq!(
         run(&["status", "--api", &server.url()]).stdout,
-        "n1 in cluster c1: 2 things need attention.\n\
+        "data: no host may fail; no backups are scheduled\n\
+         n1 in cluster c1: 2 things need attention.\n\
          \n\
          error: node n2 does not answer\n\
          \x20 cause     its agent stopped\n\
@@ -261,14 +302,11 @@ fn status_shows_a_kind_that_only_a_newer_agent_knows() {
 
 #[test]
 fn status_reports_an_agent_that_is_not_ready() {
-    let server = Server::answering(json(
-        "200 OK",
-        r#"{"self":"n1","cluster":"c1","ready":false,"state":"catching-up"}"#,
-    ));
+    let server = agent_with(r#"{"self":"n1","cluster":"c1","ready":false,"state":"catching-up"}"#);
     let status = run(&["status", "--api", &server.url()]);
-    let first = status.stdout.lines().next();
+    let verdict = status.stdout.lines().nth(1);
     assert_eq!(
-        first,
+        verdict,
         Some("n1 in cluster c1: nothing is wrong, but it is not ready yet (state catching-up).")
     );
 }
