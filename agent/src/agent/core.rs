@@ -129,7 +129,7 @@ impl Core {
         });
         tasks.spawn(
             "join checks",
-            namesake::answer_as(incoming_join, cluster.clone(), keys.generation),
+            namesake::answer(incoming_join, cluster.clone(), keys.generation),
         );
         let (writing, recording, delivering) =
             events_background.into_tasks(&events, &cluster, records.clone());

@@ -7,7 +7,7 @@ use basic_agent_autopilot::apps::Apps;
 use basic_agent_autopilot::deploy::{self, Deployments};
 use basic_agent_autopilot::rollout::{self, Rollouts};
 use basic_agent_observe::series::Series;
-use basic_agent_rollout::files::Files;
+use basic_agent_rollout::files::{self, Files};
 use basic_agent_wiring::generations::Generations;
 use basic_agent_wiring::locality::Locality;
 use tokio::sync::watch;
@@ -85,15 +85,16 @@ impl Agent {
         let monitor = parts.monitor(database.clone(), reloaded.clone());
         let supervisor = traffic.supervisor.clone();
         let signal_app = Box::new(move |signal| supervisor.signal(signal));
-        let files = Files::with_app(
-            cluster.clone(),
-            core.replica.clone(),
-            core.records.clone(),
-            &core.rpc,
-            traffic.keys,
-            audit.clone(),
-            settings.launches_processes().then_some(signal_app),
-        );
+        let files = Files::new(files::Parts {
+            cluster: cluster.clone(),
+            replica: core.replica.clone(),
+            records: core.records.clone(),
+            rpc: core.rpc.clone(),
+            keys: traffic.keys,
+            audit: audit.clone(),
+            data_dir: settings.node.data_dir.clone(),
+            signal_app: settings.launches_processes().then_some(signal_app),
+        });
         let apps = Apps::new(
             traffic.supervisor,
             cluster.clone(),
@@ -162,17 +163,17 @@ impl Agent {
         let loaded = reloader.loaded();
         let local = basic_agent_api::LocalAccess::open(loaded, core.records.clone(), &core.rpc)
             .map_err(RunError::feature("API"))?;
-        let state = Api::with_stores(
+        let state = Api::new(
             parts,
             monitor,
             features,
             directories,
-            Some(redis),
+            redis,
             traffic.roles.writer.databases().clone(),
-            Some(local),
+            local,
         );
         let requests_cut = Arc::clone(state.requests_cut());
-        let serving = api::serve_with(opened.api, opened.api_listeners, state, closed);
+        let serving = api::serve(opened.api, opened.api_listeners, state, closed);
         tasks.spawn(API_TASK, serving);
         info!(node = %cluster.identity().id, cluster = %settings.node.cluster, peer = %core.advertised, api = %api_address, proxy = %proxy.local_addr(), "started");
         Ok(Self {

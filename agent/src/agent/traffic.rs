@@ -13,7 +13,7 @@ use basic_agent_peer::link::{LinkKeys, LinkStream};
 use basic_agent_rollout::splits::{self, Splits};
 use basic_agent_wiring::PortTunnels;
 use basic_agent_wiring::budget::{self, ProxyBudget};
-use basic_agent_wiring::hold::Holds;
+use basic_agent_wiring::hold::{self, Holds};
 use basic_agent_wiring::primary::OpenedPrimary;
 use basic_agent_wiring::{adoption, directories, primary, witnesses};
 use basic_balancer::{Balancer, Proxy, RunningProxy, Target};
@@ -41,7 +41,7 @@ use crate::wiring::{database, health, probes, readiness, routing, voting};
 use super::core::Core;
 use super::open::OpenedTraffic;
 use super::site::Site;
-use super::writer::{Roles, Stores, start_supervisor};
+use super::writer::{Roles, Stores, start_databases, start_supervisor};
 use super::{PORTS_TASK, RELAY_TASK};
 
 /// Queued peer connections for the app or the database; many arrive at once when a load begins.
@@ -100,7 +100,7 @@ impl Traffic {
             ..
         } = &core;
         let isolation = Isolation::at_start(settings, cluster, records);
-        let voting = voting::open_voter(settings, cluster, &core.rpc, Some(records.clone()))
+        let voting = voting::open(settings, cluster, &core.rpc, records.clone())
             .map_err(RunError::feature("voting"))?;
         let (voter, voting) = voting.unzip();
         if let Some(voting) = voting {
@@ -128,30 +128,36 @@ impl Traffic {
             )
         });
         let primary = opened_primary.as_ref().map(|opened| opened.primary.clone());
-        let open = |(own, incoming)| {
-            database::open_with(
-                own,
-                primary.clone().filter(|_| settings.database.is_primary()),
-                core.connector.clone(),
-                incoming,
-                core.conditions.clone(),
-                replica.clone(),
-                records.clone(),
-            )
-        };
-        let (database, replicating) = database.map(open).unzip();
         let pages = primary
             .clone()
             .filter(|_| settings.replicates_sqlite_files());
         let directories = start_directories(settings, &core, pages, voter.clone(), tasks)?;
-        let supervisor = start_supervisor(settings, reloaded, &core, app.clone(), tasks)?;
-        supervisor.observe_with(core.conditions.clone(), records.clone(), primary.clone());
+        let barrier = hold::barrier(settings, directories.as_ref());
+        if let Some((primary, barrier)) = primary.as_ref().zip(barrier.clone()) {
+            primary.set_barrier(barrier);
+        }
+        let open = |(own, incoming)| {
+            let parts = database::Parts {
+                primary: primary.clone().filter(|_| settings.database.is_primary()),
+                barrier: barrier.clone(),
+                connector: core.connector.clone(),
+                incoming,
+                conditions: core.conditions.clone(),
+                replica: replica.clone(),
+                records: records.clone(),
+            };
+            database::open(own, parts)
+        };
+        let (database, replicating) = database.map(open).unzip();
         let stores = Stores {
+            databases: start_databases(settings, &core, primary.clone(), barrier.clone(), tasks)?,
             voter: voter.clone(),
             primary,
             database: database.clone(),
             directories: directories.clone(),
+            barrier,
         };
+        let supervisor = start_supervisor(settings, reloaded, &core, app.clone(), &stores, tasks)?;
         let roles = Roles::open(settings, &core, stores, &supervisor, tasks)?;
         let holds = Holds::new(cluster, voter.as_ref(), directories.clone(), roles.pages());
         let holds = Some(holds).filter(|holds| !holds.is_empty());
@@ -306,11 +312,11 @@ fn start_directories(
     voter: Option<Voter>,
     tasks: &mut Tasks,
 ) -> Result<Option<Directories>, RunError> {
-    let Some(own) = directories::settings_for(settings) else {
+    let Some(own) = directories::settings(settings) else {
         return Ok(None);
     };
-    let sqlite = Some(directories::sqlite::access(settings, pages.clone()));
-    let (directories, replicating) = directories::open_with(
+    let sqlite = directories::sqlite::access(settings, pages.clone());
+    let (directories, replicating) = directories::open(
         &own,
         sqlite,
         voter,
@@ -440,7 +446,7 @@ fn start_routing(
 
     tasks.spawn(
         "endpoints",
-        routing::feed_placed(
+        routing::feed_balancer(
             cluster.clone(),
             registry.clone(),
             balancer.clone(),
@@ -452,7 +458,7 @@ fn start_routing(
                 tokio::runtime::Handle::current(),
             ),
             database.clone(),
-            Some(run_on),
+            run_on,
         ),
     );
     registry

@@ -6,17 +6,17 @@ use basic_agent_autopilot::database_server;
 use basic_agent_autopilot::jobs::Jobs;
 use basic_agent_autopilot::placement::Placement;
 use basic_agent_autopilot::process::User;
-use basic_agent_autopilot::supervisor::{Supervisor, Surroundings};
+use basic_agent_autopilot::supervisor::{self, Supervisor, Surroundings};
 use basic_agent_config::{Config, RunOn, Settings};
 use basic_agent_control::conditions::Conditions;
 use basic_agent_wiring::databases::{self, Databases};
-use basic_agent_wiring::redis::RedisNode;
+use basic_agent_wiring::redis::{self, RedisNode};
 use basic_agent_wiring::writer::{self, Writer};
 use basic_agent_wiring::{database, primary};
 use basic_balancer::{Target, WriteGate};
 use basic_directories::Directories;
 use basic_primary::Primary;
-use basic_sql::Database;
+use basic_sql::{Barrier, Database};
 use basic_writer::Voter;
 use tokio::sync::watch;
 
@@ -29,7 +29,10 @@ pub(super) struct Stores {
     pub(super) voter: Option<Voter>,
     pub(super) primary: Option<Primary>,
     pub(super) database: Option<Database>,
+    pub(super) databases: Databases,
     pub(super) directories: Option<Directories>,
+    /// What keeps a write to another store from overtaking the files.
+    pub(super) barrier: Option<Barrier>,
 }
 
 #[derive(Clone)]
@@ -56,31 +59,18 @@ impl Roles {
             voter,
             primary,
             database,
+            databases,
             directories,
+            barrier,
         } = stores;
         let has_server = settings.database.server.is_some();
-        let barrier = basic_agent_wiring::hold::barrier(settings, directories.as_ref());
-        let jobs = Jobs::with_directories(
-            &settings.jobs,
+        let jobs = Jobs::new(
             cluster.clone(),
             rpc.clone(),
             core.records.clone(),
             supervisor.clone(),
             directories,
         );
-        let parts = databases::Parts {
-            conditions: core.conditions.clone(),
-            rpc: rpc.clone(),
-            records: core.records.clone(),
-            address: core.advertised,
-            first: primary.clone(),
-            launcher: database_server::launcher(),
-            barrier: barrier.clone(),
-        };
-        let (databases, running) =
-            Databases::open(settings, &parts).map_err(RunError::feature("[databases]"))?;
-        tasks.spawn("further database servers", running);
-        supervisor.include_databases(databases.clone());
         let only_on_writer = settings.run_on == RunOn::Writer;
         let placement = voter
             .as_ref()
@@ -92,7 +82,6 @@ impl Roles {
                     voter,
                     primary.clone(),
                     supervisor,
-                    only_on_writer,
                     jobs.clone(),
                 )
             });
@@ -100,41 +89,30 @@ impl Roles {
             Some(placement) => tasks.spawn("what runs on the writer", placement.clone().run()),
             None => Placement::serve_none(rpc),
         }
-        let (redis, running) = RedisNode::new(
-            settings,
-            core.conditions.clone(),
-            core.advertised,
-            rpc.clone(),
-            core.records.clone(),
-            voter,
-            database_server::redis_launcher(),
-        )
-        .map_err(RunError::feature("Redis"))?;
-        let before_redis = match primary.as_ref().filter(|it| it.holds_responses()) {
-            Some(pages) => Some(pages.barrier_after(barrier.clone())),
-            None => barrier.clone(),
+        let barrier = match primary.as_ref().filter(|pages| pages.holds_responses()) {
+            Some(pages) => Some(pages.barrier_after(barrier)),
+            None => barrier,
         };
-        if let Some((store, barrier)) = redis.store().zip(before_redis) {
-            store.set_barrier(barrier);
-        }
-        if let Some(barrier) = barrier {
-            primary
-                .iter()
-                .for_each(|it| it.set_barrier(barrier.clone()));
-            database
-                .iter()
-                .for_each(|it| it.set_barrier(barrier.clone()));
-        }
+        let parts = redis::Parts {
+            conditions: core.conditions.clone(),
+            address: core.advertised,
+            rpc: rpc.clone(),
+            records: core.records.clone(),
+            cluster_voter: voter,
+            launcher: database_server::redis_launcher(),
+            barrier,
+        };
+        let (redis, running) =
+            RedisNode::open(settings, parts).map_err(RunError::feature("Redis"))?;
         tasks.spawn("Redis", running);
         let writer = Writer::new(
-            cluster.identity().id.as_str(),
+            settings,
+            core.conditions.clone(),
             database,
             primary.clone().filter(|_| !settings.database.is_primary()),
-            only_on_writer,
-        )
-        .with_redis(redis)
-        .with_databases(databases)
-        .with_conditions(core.conditions.clone(), settings);
+            redis,
+            databases,
+        );
         Ok(Self {
             writer,
             jobs,
@@ -177,12 +155,36 @@ impl Roles {
     }
 }
 
+/// Starts the task of the further database servers, which follow `first`. They wait for [`Databases::allow_start`].
+pub(super) fn start_databases(
+    settings: &Settings,
+    core: &Core,
+    first: Option<Primary>,
+    barrier: Option<Barrier>,
+    tasks: &mut Tasks,
+) -> Result<Databases, RunError> {
+    let parts = databases::Parts {
+        conditions: core.conditions.clone(),
+        rpc: core.rpc.clone(),
+        records: core.records.clone(),
+        address: core.advertised,
+        first,
+        launcher: database_server::launcher(),
+        barrier,
+    };
+    let (databases, running) =
+        Databases::open(settings, &parts).map_err(RunError::feature("[databases]"))?;
+    tasks.spawn("further database servers", running);
+    Ok(databases)
+}
+
 /// The app itself starts later, with [`Supervisor::start`].
 pub(super) fn start_supervisor(
     settings: &Settings,
     reloaded: &watch::Receiver<Arc<Config>>,
     core: &Core,
     app: Target,
+    stores: &Stores,
     tasks: &mut Tasks,
 ) -> Result<Arc<Supervisor>, RunError> {
     let process = &settings.process;
@@ -190,9 +192,17 @@ pub(super) fn start_supervisor(
     let user = user.map_err(RunError::feature("the app's user"))?.flatten();
     let surroundings =
         Surroundings::new(settings).map_err(RunError::feature("[app] environment_file"))?;
-    let node = core.cluster.identity().id.as_str();
-    let (supervisor, supervising) =
-        Supervisor::with_surroundings(reloaded.clone(), node, app, user, Some(surroundings));
+    let parts = supervisor::Parts {
+        reloaded: reloaded.clone(),
+        app,
+        user,
+        surroundings,
+        conditions: core.conditions.clone(),
+        records: core.records.clone(),
+        primary: stores.primary.clone(),
+        databases: stores.databases.clone(),
+    };
+    let (supervisor, supervising) = Supervisor::new(settings, parts);
     tasks.spawn("app supervision", supervising);
     Ok(supervisor)
 }

@@ -29,7 +29,7 @@ pub(super) fn start(
     features.monitored.push(context.apps.clone());
     tasks.spawn(
         "interrupted restarts",
-        context.apps.clone().finish_restarts(core.records.clone()),
+        context.apps.clone().finish_restarts(),
     );
     let supervisor = context.apps.supervisor().clone();
     let redis = context.roles.writer.redis().store().cloned();
@@ -70,7 +70,7 @@ pub(super) fn start(
             hosts,
             context.audit.clone(),
         ),
-        api::autopilot::routes_following(context.apps.clone(), backups.clone(), advisor),
+        api::autopilot::routes(context.apps.clone(), backups.clone(), advisor),
         api::discovery::routes(core.cluster.clone()),
     ]);
     backups
@@ -118,12 +118,12 @@ fn start_backups(
         roles.writer.clone(),
         backups.get(),
     );
-    let safety = SafetyMonitor::with_drills(
+    let safety = SafetyMonitor::new(
         cluster.clone(),
         records.clone(),
         roles.writer.clone(),
         backups.clone(),
-        Some(drills.clone()),
+        drills.clone(),
     );
     tasks.spawn("backup drills", drills.clone().run());
     features.monitored.push(drills.clone());
@@ -132,7 +132,7 @@ fn start_backups(
     tasks.spawn("backups", service.run(drills.clone()));
     features.monitored.push(Arc::new(backups.clone()));
     features.routes.extend([
-        api::nodes::backup_routes(ClusterBackups::following(backups.clone(), rpc.clone())),
+        api::nodes::backup_routes(ClusterBackups::new(backups.clone(), rpc.clone())),
         api::autopilot::safety_routes(safety),
         api::autopilot::drill_routes(drills),
     ]);

@@ -22,7 +22,6 @@ pub(super) async fn start(
 ) -> Result<(), RunError> {
     let config = context.settings;
     let files = context.files;
-    files.keep_local_edits(&config.node.data_dir);
     tasks.spawn("shared files", files.clone().track());
     tasks.spawn(
         "gray releases",
@@ -36,9 +35,9 @@ pub(super) async fn start(
             settings: file.clone(),
             probe: Box::new(move || settings::probe(&current.borrow(), app.clone())),
             drain_delay: config.gossip.interval * DRAIN_ROUNDS,
+            restart: file.restart.then(|| restart(context, id)),
         };
-        let restart = file.restart.then(|| restart(context, id));
-        tasks.spawn("file delivery", delivery.start_with(restart));
+        tasks.spawn("file delivery", delivery.start());
     }
     let routes = api::files::routes(files.clone(), context.core.replicas.clone());
     features.routes.push(routes);

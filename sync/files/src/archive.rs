@@ -12,7 +12,6 @@ use std::fs::File;
 use std::io::{self, BufWriter, PipeReader, Read, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -73,8 +72,7 @@ pub trait SqliteAccess: Send + Sync {
 pub(crate) struct Settings {
     ignored: Vec<String>,
     is_never_rolled_back: fn(&Path) -> io::Result<bool>,
-    /// The released [`Directories::set_sqlite_access`] sets it late.
-    sqlite: OnceLock<Box<dyn SqliteAccess>>,
+    sqlite: Option<Box<dyn SqliteAccess>>,
 }
 
 #[derive(Encode, Decode)]
@@ -112,7 +110,7 @@ impl Settings {
         Self {
             ignored: config.ignore.clone(),
             is_never_rolled_back: config.is_never_rolled_back,
-            sqlite: sqlite.map(OnceLock::from).unwrap_or_default(),
+            sqlite,
         }
     }
 
@@ -128,7 +126,7 @@ impl Settings {
     }
 
     pub(crate) fn sqlite(&self) -> io::Result<&dyn SqliteAccess> {
-        let access = self.sqlite.get().map(AsRef::as_ref);
+        let access = self.sqlite.as_deref();
         access.ok_or_else(|| io::Error::other("SQLite is not available"))
     }
 }
@@ -144,11 +142,6 @@ impl Tree {
 }
 
 impl Directories {
-    /// Lets archives include the SQLite databases.
-    pub fn set_sqlite_access(&self, access: Box<dyn SqliteAccess>) {
-        self.0.archiving.sqlite.get_or_init(|| access);
-    }
-
     /// Starts reading all files. Reading fails if a replicated file cannot be read.
     ///
     /// # Errors

@@ -216,16 +216,12 @@ struct Shared {
 }
 
 impl Directories {
-    /// Opens the indexes. Nothing is scanned or replicated before [`Directories::run`].
+    /// Opens the indexes. Nothing is scanned or replicated before [`Directories::run`]. With `sqlite`, archives include
+    /// the SQLite files.
     ///
     /// # Errors
     /// The directories overlap, or an index or inotify cannot be opened.
-    pub fn open(config: &Config, connect: Connect) -> io::Result<Self> {
-        Self::with_sqlite(config, connect, None)
-    }
-
-    /// Like [`Directories::open`]. With `sqlite`, archives include the SQLite files.
-    pub fn with_sqlite(
+    pub fn open(
         config: &Config,
         connect: Connect,
         sqlite: Option<Box<dyn SqliteAccess>>,

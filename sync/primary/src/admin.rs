@@ -192,8 +192,8 @@ impl basic_sql::Primary for Primary {
         view.startup == Startup::Placed && view.own.relaying
     }
 
-    fn writer_changes(&self) -> Option<watch::Receiver<Option<String>>> {
-        Some(self.0.writer.subscribe())
+    fn writer_changes(&self) -> watch::Receiver<Option<String>> {
+        self.0.writer.subscribe()
     }
 
     fn serving(&self) -> watch::Receiver<Option<BTreeSet<String>>> {
@@ -390,11 +390,7 @@ impl basic_sql::Primary for Primary {
         view.local.failure.clone().map_or(Ok(outcome), Err)
     }
 
-    async fn backup(&self, file: &File) -> Result<Vec<String>> {
-        Ok(Omission::sentences(&self.backup_and_report(file).await?))
-    }
-
-    async fn backup_and_report(&self, file: &File) -> Result<Vec<Omission>> {
+    async fn backup(&self, file: &File) -> Result<Vec<Omission>> {
         if self.0.config.has_server() {
             self.dump(file).await
         } else {
@@ -402,12 +398,7 @@ impl basic_sql::Primary for Primary {
         }
     }
 
-    async fn restore(&self, dump: File, delete_newer: bool) -> Result<Outcome> {
-        let Restored { tables, saved, .. } = self.restore_and_report(dump, delete_newer).await?;
-        Ok(Outcome { tables, saved })
-    }
-
-    async fn restore_and_report(&self, dump: File, delete_newer: bool) -> Result<Restored> {
+    async fn restore(&self, dump: File, delete_newer: bool) -> Result<Restored> {
         if self.0.config.has_server() {
             self.load(dump, delete_newer).await
         } else {

@@ -56,7 +56,6 @@ pub use admin::{StoredData, installed_version, missing_extensions, stored_data, 
 pub use admin::{examine, shell, uninstall};
 pub use backup::drill::{Checked, check_dump, check_sqlite};
 pub use backup::empty_server::try_server;
-pub use backup::released::{Rebuild, Replayed, replay};
 pub use backup::replay::Replay;
 pub use engine::log_stream::LogCursor;
 pub use engine::{logins, versions};
@@ -184,7 +183,8 @@ pub struct Primary(Arc<Shared>);
 struct Shared {
     config: Arc<Config>,
     connect: Connect,
-    connect_client: OnceLock<Connect>,
+    connect_client: Connect,
+    /// Set once the directories exist, which are built from this handle.
     barrier: OnceLock<basic_sql::Barrier>,
     launcher: Launcher,
     voter: Voter,
@@ -211,7 +211,16 @@ struct Shared {
 
 impl Primary {
     /// `connect` must lead to the peer's [`Primary::serve`].
-    pub fn new(config: Config, voter: Voter, connect: Connect, launcher: Launcher) -> Self {
+    ///
+    /// `connect_client` is another way there, for the relay's clients only. A standby's connection must be its own,
+    /// because closing it fences the node.
+    pub fn new(
+        config: Config,
+        voter: Voter,
+        connect: Connect,
+        connect_client: Connect,
+        launcher: Launcher,
+    ) -> Self {
         let config = Arc::new(config);
         let quorum = voter.quorum().borrow().clone();
         let access = watch::Sender::default();
@@ -241,7 +250,7 @@ impl Primary {
             capture_wanted: Notify::new(),
             config,
             connect,
-            connect_client: OnceLock::new(),
+            connect_client,
             barrier: OnceLock::new(),
             launcher,
             voter,
@@ -257,12 +266,6 @@ impl Primary {
             remote_clients: Semaphore::new(transport::REMOTE_CLIENTS_MAX),
             queued_writes: Semaphore::new(transport::CLIENTS_MAX),
         }))
-    }
-
-    /// Sets another way to the peer's [`Primary::serve`], for the relay's clients only. A standby's connection must be
-    /// its own, because closing it fences the node.
-    pub fn set_client_connector(&self, connect: Connect) {
-        self.0.connect_client.get_or_init(|| connect);
     }
 
     /// Makes the requests of this node's clients wait at `barrier`. Call it before the relay runs.
@@ -339,12 +342,8 @@ impl Primary {
         self.0.capture_wanted.notify_one();
     }
 
-    /// Updates what is known about the cluster. Only `others` and `accepting` matter.
-    pub fn set_membership(&self, membership: Membership) {
-        self.set_candidacy(membership, HostReport::default());
-    }
-
-    /// Like [`Primary::set_membership`], with what the agent knows about this node beyond its database.
+    /// Updates what is known about the cluster, and about this node beyond its database. Of `membership`, only `others`
+    /// and `accepting` matter.
     pub fn set_candidacy(&self, membership: Membership, host: HostReport) {
         let members = has_left(&membership.others);
         self.update(|view| {

@@ -13,7 +13,6 @@ use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::safety::{Drill, Safety};
 use basic_agent_autopilot::apps::{Apps, RestartError};
 use basic_agent_autopilot::backup_service::CurrentBackups;
-use basic_agent_autopilot::backups::Backups;
 use basic_agent_autopilot::drill::{DrillError, Drills};
 use basic_agent_autopilot::inspection::Inspections;
 use basic_agent_autopilot::safety::SafetyMonitor;
@@ -29,15 +28,6 @@ const RESTART_TIMEOUT_MS: u32 = 60_000;
 
 /// The routes. Those of a feature that is `None` respond with 409.
 pub fn routes(
-    apps: Arc<Apps>,
-    backups: Option<Arc<Backups>>,
-    advisor: Option<Arc<Advisor>>,
-) -> OpenApiRouter {
-    routes_following(apps, backups.into(), advisor)
-}
-
-/// Like [`routes`], for backups whose settings may change.
-pub fn routes_following(
     apps: Arc<Apps>,
     backups: CurrentBackups,
     advisor: Option<Arc<Advisor>>,

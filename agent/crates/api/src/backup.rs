@@ -17,7 +17,6 @@ use basic_agent_control::maintenance::{BadUpload, Maintenance, RestoreError};
 use basic_agent_control::operations::AuditLog;
 use basic_agent_control::records::{System, Table};
 use basic_agent_rollout::files;
-use basic_agent_wiring::redis::RedisNode;
 use basic_directories::Directories;
 use basic_membership::Cluster;
 use basic_sync::backup::{About, BackupFailed};
@@ -83,7 +82,7 @@ async fn backup(
             |error: io::Error| Problem::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string());
         files = Some(directories.archive().map_err(unavailable)?);
     }
-    let (redis, mut snapshot) = (api.0.redis.get().and_then(RedisNode::store), None);
+    let (redis, mut snapshot) = (api.0.redis.store(), None);
     if let Some(redis) = redis.filter(|_| query.collections.is_none()) {
         caller.require_verified_admin("backing up Redis")?;
         snapshot = Some(redis.snapshot().await);

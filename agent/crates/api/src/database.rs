@@ -167,13 +167,7 @@ async fn set_writer(
 ) -> Reply<DatabaseStatus> {
     let is_own = request.node == api.cluster.identity().id.as_str();
     let status = change_writer(admin, query, request).await?;
-    if let Some(redis) = api
-        .0
-        .redis
-        .get()
-        .and_then(|it| it.store())
-        .filter(|_| is_own)
-    {
+    if let Some(redis) = api.0.redis.store().filter(|_| is_own) {
         redis.follow_override(query.consent());
     }
     Ok(status)

@@ -41,7 +41,6 @@ pub mod pause;
 mod problem;
 mod proxy;
 pub mod public;
-pub mod redirect;
 mod redis;
 mod replicas;
 pub mod restores;
@@ -59,8 +58,8 @@ mod watch;
 mod write_timeout;
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use axum::Router;
@@ -158,10 +157,8 @@ struct Shared {
     monitor: Monitor,
     documents: Arc<state::Documents>,
     features: Features,
-    /// The released [`Api::include`] sets it late.
-    directories: OnceLock<Directories>,
-    /// The released [`Api::include_redis`] sets it late.
-    redis: OnceLock<RedisNode>,
+    directories: Option<Directories>,
+    redis: RedisNode,
     databases: Databases,
 }
 
@@ -187,35 +184,15 @@ impl std::fmt::Debug for Features {
 }
 
 impl Api {
-    /// Creates the API without features.
-    pub fn new(parts: Parts) -> Self {
-        let (_, settings) = tokio::sync::watch::channel(Arc::new(parts.config.clone()));
-        let monitor = parts.monitor(None, settings);
-        Self::with_features(parts, monitor, Features::default())
-    }
-
-    /// Creates the API with features.
-    pub fn with_features(parts: Parts, monitor: Monitor, features: Features) -> Self {
-        Self::with_stores(
-            parts,
-            monitor,
-            features,
-            None,
-            None,
-            Databases::default(),
-            None,
-        )
-    }
-
-    /// Creates the API with features, and with the stores that its backups include besides the database.
-    pub fn with_stores(
+    /// Creates the API. Its backups include `directories`, `redis` and `databases` besides the database of `features`.
+    pub fn new(
         parts: Parts,
         monitor: Monitor,
         mut features: Features,
         directories: Option<Directories>,
-        redis: Option<RedisNode>,
+        redis: RedisNode,
         databases: Databases,
-        local: Option<Arc<LocalAccess>>,
+        local: Arc<LocalAccess>,
     ) -> Self {
         let access = Arc::new(access::Access::new(&parts, local));
         features.monitored.push(access.clone());
@@ -235,20 +212,10 @@ impl Api {
             monitor,
             documents,
             features,
-            directories: directories.map(OnceLock::from).unwrap_or_default(),
-            redis: redis.map(OnceLock::from).unwrap_or_default(),
+            directories,
+            redis,
             databases,
         }))
-    }
-
-    /// Adds the replicated directories to the backups.
-    pub fn include(&self, directories: Directories) {
-        self.0.directories.get_or_init(|| directories);
-    }
-
-    /// Adds Redis to the backups, if the node has it.
-    pub fn include_redis(&self, redis: RedisNode) {
-        self.0.redis.get_or_init(|| redis);
     }
 
     /// Set when the shutdown timeout has cut off requests.
@@ -274,15 +241,7 @@ impl std::ops::Deref for Api {
 }
 
 /// Serves the API until `closed` becomes true.
-pub async fn serve(listener: TcpListener, api: Api, closed: tokio::sync::watch::Receiver<bool>) {
-    match Listeners::open(&api.config.access).await {
-        Ok(listeners) => serve_with(listener, listeners, api, closed).await,
-        Err(error) => tracing::error!(%error, "cannot start the API"),
-    }
-}
-
-/// Like [`serve`], with listeners that were opened earlier.
-pub async fn serve_with(
+pub async fn serve(
     listener: TcpListener,
     Listeners { tls, probes }: Listeners,
     api: Api,

@@ -9,7 +9,6 @@ use axum::body::Body;
 use axum::extract::State;
 use basic_agent_api_types::BACKUP_TYPE;
 use basic_agent_api_types::restore::RedisRestored;
-use basic_agent_wiring::redis::RedisNode;
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::json;
@@ -56,7 +55,7 @@ async fn restore_redis(
     caller: Caller,
     body: Body,
 ) -> Reply<RedisRestored> {
-    let Some(redis) = api.0.redis.get().and_then(RedisNode::store).cloned() else {
+    let Some(redis) = api.0.redis.store().cloned() else {
         let problem = Problem::conflict("not-configured", "[redis] is not set on this node");
         return Err(problem.with_next("set it and restart the agent, or use another node"));
     };

@@ -60,7 +60,7 @@ substates! { api:
     Monitor = api.0.monitor.clone();
     Operations = api.operations.clone();
     Option<Database> = api.database().cloned();
-    Option<Directories> = api.0.directories.get().cloned();
+    Option<Directories> = api.0.directories.clone();
     Option<Sinks> = api.0.features.sinks.clone();
     Registry = api.registry.clone();
     Shutdown = Self { stop: api.stop.clone(), timeout: api.0.monitor.sources().settings.borrow().shutdown_timeout() };

@@ -6,7 +6,6 @@ use std::fmt;
 use std::future::ready;
 use std::io;
 use std::sync::Arc;
-use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::{
@@ -17,7 +16,6 @@ use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::operations::{Actor, AuditEntry, OperationError, Operations};
 use basic_agent_control::records::Batch;
-use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_balancer::Balancer;
 use basic_membership::{Cluster, Member};
@@ -50,8 +48,6 @@ pub struct Apps {
     pub(crate) proxies: Proxies,
     /// Its one permit is held during a restart.
     restarting: Arc<Semaphore>,
-    /// The released constructor lacks them, so [`Apps::finish_restarts`] sets them late.
-    records: OnceLock<Records>,
 }
 
 /// How a node whose app runs on all nodes leaves the rotation for a restart.
@@ -140,7 +136,6 @@ impl Apps {
             proxy,
             proxies,
             restarting,
-            records: OnceLock::new(),
         })
     }
 

@@ -245,7 +245,7 @@ impl Containers {
     /// The database server whose clients connect to this service.
     fn primary_of(&self, service: &str) -> Option<&Primary> {
         match self.compose.config.further_database_of(service) {
-            Some(name) => Some(&self.supervisor.context.databases.get()?.get(name)?.primary),
+            Some(name) => Some(&self.supervisor.context.databases.get(name)?.primary),
             None => self.primary.as_ref(),
         }
     }

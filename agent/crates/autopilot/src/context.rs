@@ -1,9 +1,7 @@
 //! What the app, the services and the jobs of one node have in common.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -11,11 +9,12 @@ use basic_agent_api_types::candidacy::NodeCondition;
 use basic_agent_compose::Compose;
 use basic_agent_config::Loaded;
 use basic_agent_config::WITNESS_LABEL;
-use basic_agent_config::{Config, LaunchConfig, RunOn, ServiceSettings, Settings};
+use basic_agent_config::{Config, LaunchConfig, Settings};
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::records::Records;
 use basic_agent_rollout::files::parse_env;
 use basic_agent_rollout::responses::Responses;
+use basic_agent_wiring::databases::Databases;
 use basic_balancer::Target;
 use basic_primary::Primary;
 use tokio::sync::watch;
@@ -26,10 +25,6 @@ use crate::probing::diagnosis::Blame;
 use crate::process::{Lease, Options, User};
 use crate::proxies::Proxies;
 use crate::service::Service;
-
-/// These apply to a supervisor that was given no [`Surroundings`].
-const START_TIMEOUT: Duration = Duration::from_secs(120);
-const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) type Variables = Vec<(String, String)>;
 
@@ -44,22 +39,20 @@ pub(crate) struct Context {
     pub(crate) loaded: OnceLock<watch::Receiver<Loaded>>,
     /// Those of the shared file, or `None` while that is missing.
     pub(crate) shared_variables: watch::Sender<Option<Variables>>,
-    /// The released `Supervisor::run_as` sets it late.
-    pub(crate) user: OnceLock<User>,
-    /// It is set before the start.
-    pub(crate) surroundings: OnceLock<Surroundings>,
+    pub(crate) user: Option<User>,
+    pub(crate) surroundings: Surroundings,
     /// Set by the placement, which is built from the supervisor.
     pub(crate) lease: OnceLock<Lease>,
-    /// Whether all requests go to the writer. The released `Placement::new` may set it late.
-    pub(crate) is_app_on_writer: AtomicBool,
-    /// Set once the proxy exists.
+    /// Whether all requests go to the writer.
+    pub(crate) is_app_on_writer: bool,
+    /// Set once the proxy runs. The proxy's routing needs the supervisor's health first.
     pub(crate) proxies: OnceLock<Proxies>,
     /// Why a deployment keeps the app out of rotation, if one does.
     pub(crate) withdrawal: watch::Sender<Option<NodeCondition>>,
-    /// The released constructor lacks it, so `Supervisor::observe_with` sets it late.
-    pub(crate) cluster: OnceLock<ClusterParts>,
-    /// The further database servers, which are opened after the supervisor.
-    pub(crate) databases: OnceLock<basic_agent_wiring::databases::Databases>,
+    pub(crate) conditions: Conditions,
+    pub(crate) records: Records,
+    pub(crate) primary: Option<Primary>,
+    pub(crate) databases: Databases,
     /// What the current failure of the writer's app is put down to.
     pub(crate) blame: watch::Sender<Blame>,
     /// While this is set, a new writer starts nothing, because its database is being migrated.
@@ -70,7 +63,7 @@ pub(crate) struct Context {
     pub(crate) are_relays_reachable: watch::Sender<bool>,
     /// The connections to the forwarded ports of the app and the services.
     pub(crate) forwarded: crate::ports::relay::Connections,
-    /// The app and the services of the agent's start, which include all containers.
+    /// The app and the services of the agent's start, which include all containers. They are built from this context.
     pub(crate) services: OnceLock<Vec<Weak<Service>>>,
     /// Signals each time that a rollout asks how this node does.
     pub(crate) watched: watch::Sender<()>,
@@ -78,14 +71,6 @@ pub(crate) struct Context {
     pub(crate) sampled: watch::Sender<Responses>,
     /// Signals a change of any service's state.
     pub(crate) changed: watch::Sender<()>,
-}
-
-/// Where the app's conditions go, and where the evidence about a failure comes from.
-#[derive(Debug)]
-pub(crate) struct ClusterParts {
-    pub(crate) conditions: Conditions,
-    pub(crate) records: Records,
-    pub(crate) primary: Option<Primary>,
 }
 
 /// Where and how the app, the services and the jobs run.
@@ -97,8 +82,6 @@ pub struct Surroundings {
     /// `[app] environment_file`, and its variables at the agent's start.
     environment_file: Option<PathBuf>,
     variables: Variables,
-    pub(crate) run_on: RunOn,
-    pub(crate) services: BTreeMap<String, ServiceSettings>,
     start_timeout: Duration,
     trial_timeout: Option<Duration>,
     busy_timeout: Duration,
@@ -115,8 +98,6 @@ impl Surroundings {
             directory: process.working_dir.clone(),
             environment_file: process.environment_file.clone(),
             variables: variables.transpose()?.unwrap_or_default(),
-            run_on: settings.run_on,
-            services: settings.services.clone(),
             start_timeout: process.start_timeout,
             trial_timeout: process.trial_timeout,
             busy_timeout: process.busy_timeout,
@@ -126,34 +107,27 @@ impl Surroundings {
 
 impl Context {
     pub(crate) fn is_app_on_writer(&self) -> bool {
-        self.is_app_on_writer.load(SeqCst)
+        self.is_app_on_writer
     }
 
     /// The conditions of each other running node that could run the app.
     pub(crate) fn others(&self) -> Vec<Vec<NodeCondition>> {
-        let Some(ClusterParts { conditions, .. }) = self.cluster.get() else {
-            return Vec::new();
-        };
-        let members = conditions.cluster().members();
+        let members = self.conditions.cluster().members();
         let others = members.iter().filter(|member| {
             !member.is_self
                 && member.state.is_running()
                 && !member.metadata.labels.contains_key(WITNESS_LABEL)
         });
-        others.map(|member| conditions.of(member)).collect()
+        others.map(|member| self.conditions.of(member)).collect()
     }
 
     pub(crate) fn compose(&self) -> Option<&Arc<Compose>> {
-        self.surroundings.get()?.compose.as_ref()
+        self.surroundings.compose.as_ref()
     }
 
     pub(crate) fn start_timeout(&self) -> Duration {
-        let at_start = self
-            .surroundings
-            .get()
-            .map_or(START_TIMEOUT, |own| own.start_timeout);
         self.reloaded(|settings| settings.process.start_timeout)
-            .unwrap_or(at_start)
+            .unwrap_or(self.surroundings.start_timeout)
     }
 
     /// Whether the site's ports lead through the agent to a web server.
@@ -163,16 +137,12 @@ impl Context {
 
     pub(crate) fn trial_timeout(&self) -> Option<Duration> {
         self.reloaded(|settings| settings.process.trial_timeout)
-            .unwrap_or(self.surroundings.get()?.trial_timeout)
+            .unwrap_or(self.surroundings.trial_timeout)
     }
 
     pub(crate) fn busy_timeout(&self) -> Duration {
-        let at_start = self
-            .surroundings
-            .get()
-            .map_or(BUSY_TIMEOUT, |own| own.busy_timeout);
         self.reloaded(|settings| settings.process.busy_timeout)
-            .unwrap_or(at_start)
+            .unwrap_or(self.surroundings.busy_timeout)
     }
 
     /// A setting as it is in force, if this agent reloads its settings.
@@ -183,8 +153,8 @@ impl Context {
     /// The app's user, directory and stop timeout, without a lease.
     pub(crate) fn options(&self) -> Options {
         Options {
-            user: self.user.get().cloned(),
-            directory: (self.surroundings.get()).and_then(|it| it.directory.clone()),
+            user: self.user.clone(),
+            directory: self.surroundings.directory.clone(),
             ..Options::new(self.launch.stop_timeout)
         }
     }
@@ -202,10 +172,7 @@ impl Context {
     }
 
     async fn local_variables(&self) -> Variables {
-        let Some(surroundings) = self.surroundings.get() else {
-            return Vec::new();
-        };
-        if let Some(path) = surroundings.environment_file.clone() {
+        if let Some(path) = self.surroundings.environment_file.clone() {
             match load_variables(path).await {
                 Ok(variables) => return variables,
                 Err(error) => {
@@ -213,7 +180,7 @@ impl Context {
                 }
             }
         }
-        surroundings.variables.clone()
+        self.surroundings.variables.clone()
     }
 }
 

@@ -7,7 +7,7 @@ mod timer;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::finding::{Finding, Kind};
@@ -58,8 +58,8 @@ pub struct Jobs {
     app: Arc<Supervisor>,
     /// [`Jobs::entries`] keeps them in step with the supervisor's tasks.
     entries: Mutex<BTreeMap<String, Arc<Entry>>>,
-    /// The released `Placement::include` sets it late.
-    pub(crate) directories: OnceLock<Directories>,
+    /// The jobs may empty them, and a new writer catches up with them first.
+    pub(crate) directories: Option<Directories>,
 }
 
 #[derive(Debug)]
@@ -122,35 +122,19 @@ impl Entry {
 impl Jobs {
     /// Also begins to serve other agents' calls.
     pub fn new(
-        settings: &BTreeMap<String, JobSettings>,
-        cluster: Cluster,
-        rpc: Rpc,
-        records: Records,
-        app: Arc<Supervisor>,
-    ) -> Arc<Self> {
-        Self::with_directories(settings, cluster, rpc, records, app, None)
-    }
-
-    /// Like [`Jobs::new`]. The jobs may empty `directories`, and a new writer catches up with them first.
-    pub fn with_directories(
-        settings: &BTreeMap<String, JobSettings>,
         cluster: Cluster,
         rpc: Rpc,
         records: Records,
         app: Arc<Supervisor>,
         directories: Option<Directories>,
     ) -> Arc<Self> {
-        let jobs = settings
-            .iter()
-            .map(|(name, own)| Service::job(app.context.clone(), name, own));
-        app.add_jobs(jobs.map(Arc::new).collect());
         let this = Arc::new(Self {
             cluster,
             rpc,
             records,
             app,
             entries: Mutex::default(),
-            directories: directories.map(OnceLock::from).unwrap_or_default(),
+            directories,
         });
         let asked = Arc::downgrade(&this);
         this.rpc.handle(RUN, move |name: String| {
@@ -386,7 +370,7 @@ impl Jobs {
             }
             over.cancelled().await;
         };
-        let writing = self.directories.get().map(Directories::begin_job);
+        let writing = self.directories.as_ref().map(Directories::begin_job);
         let launched = Instant::now();
         let mut running = pin!(service.run_once(&stop));
         let mut has_timed_out = false;

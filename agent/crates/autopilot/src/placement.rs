@@ -2,11 +2,9 @@
 //!
 //! Two nodes never run them together: [`Lease`] has the rules.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use basic_agent_api_types::autopilot::Phase;
 use basic_agent_control::rpc::Rpc;
 use basic_agent_mirror::node::{Mirror, Tenure};
 use basic_directories::Directories;
@@ -51,37 +49,31 @@ pub struct Placement {
     primary: Option<Primary>,
     supervisor: Arc<Supervisor>,
     jobs: Arc<Jobs>,
-    mirror: std::sync::OnceLock<Arc<Mirror>>,
+    /// Set once the features run. The mirror is built from the deployments, which need the running proxy.
+    mirror: OnceLock<Arc<Mirror>>,
     lease: watch::Sender<Lease>,
     /// When it was last renewed, for the processes' reapers.
     renewed: watch::Sender<Instant>,
-    is_probed: watch::Sender<bool>,
     started: CancellationToken,
     stopped: CancellationToken,
 }
 
 impl Placement {
-    /// Also begins to serve other agents' calls. With `app_follows`, the app runs only on the writer too.
+    /// Also begins to serve other agents' calls.
     pub fn new(
         cluster: Cluster,
         rpc: Rpc,
         voter: &Voter,
         primary: Option<Primary>,
         supervisor: &Arc<Supervisor>,
-        app_follows: bool,
         jobs: Arc<Jobs>,
     ) -> Arc<Self> {
         let (quorum, now) = (voter.quorum(), Instant::now());
         let lease = watch::Sender::new(Lease::new(now.into_std(), &quorum.borrow()));
         let renewed = watch::Sender::new(now);
         let _ = supervisor.context.lease.set(renewed.subscribe());
-        supervisor
-            .context
-            .is_app_on_writer
-            .store(app_follows, SeqCst);
         let this = Arc::new(Self {
-            is_probed: watch::Sender::new(!supervisor.follows_writer()),
-            mirror: std::sync::OnceLock::new(),
+            mirror: OnceLock::new(),
             started: CancellationToken::new(),
             stopped: CancellationToken::new(),
             cluster,
@@ -111,16 +103,6 @@ impl Placement {
         rpc.handle(HAS_STOPPED, |_: (Version, bool)| {
             std::future::ready(Ok(true))
         });
-    }
-
-    /// Whether the app's health checks mean anything. A standby's app does not run, and is no fault.
-    pub fn is_probed(&self) -> watch::Receiver<bool> {
-        self.is_probed.subscribe()
-    }
-
-    /// Makes a new writer catch up with the other nodes' files before it starts anything.
-    pub fn include(&self, directories: Directories) {
-        self.jobs.directories.get_or_init(|| directories);
     }
 
     /// Makes a new writer complete the mirror's snapshot before it starts anything.
@@ -203,7 +185,7 @@ impl Placement {
                     })
                 );
                 let stopped = began.elapsed();
-                if let Some(directories) = self.jobs.directories.get() {
+                if let Some(directories) = &self.jobs.directories {
                     directories.take_over().await;
                 }
                 let tenure =
@@ -213,9 +195,7 @@ impl Placement {
                 if let Some(primary) = &self.primary {
                     primary.app_permission_changes(false).await;
                 }
-                if let Some(databases) = self.supervisor.context.databases.get() {
-                    databases.gathered().await;
-                }
+                self.supervisor.context.databases.gathered().await;
                 while !self.update(|lease, now, quorum, age| lease.acquire(term, now, quorum, age))
                 {
                     sleep(POLL_INTERVAL).await;
@@ -338,11 +318,7 @@ impl Placement {
                 let mut is_migrating = self.supervisor.context.is_migrating.subscribe();
                 let migrated = async { is_migrating.wait_for(|it| !it).await.is_ok() };
                 if over.run_until_cancelled(migrated).await.is_some() {
-                    tokio::join!(
-                        self.run_services(&over, term),
-                        self.jobs.run(&over),
-                        self.report_start(&over)
-                    );
+                    tokio::join!(self.run_services(&over, term), self.jobs.run(&over));
                 }
             };
             tokio::join!(watching, running);
@@ -394,7 +370,7 @@ impl Placement {
                         .await;
                 }
                 // A service may empty a directory, as a job may.
-                let directories = self.jobs.directories.get().filter(|_| !service.is_app());
+                let directories = self.jobs.directories.as_ref().filter(|_| !service.is_app());
                 let _writing = directories.map(Directories::begin_job);
                 service.run(&stop).await;
             }
@@ -414,24 +390,5 @@ impl Placement {
         self.supervisor.is_placed.send_replace(true);
         tokio::join!(draining, self.supervisor.run_each(&stop, run));
         self.supervisor.is_placed.send_replace(false);
-    }
-
-    /// Keeps the released [`Placement::is_probed`] current.
-    async fn report_start(&self, over: &CancellationToken) {
-        if !self.supervisor.follows_writer() {
-            return;
-        }
-        let starting = async {
-            while matches!(
-                self.supervisor.app().phase(),
-                Phase::Stopped | Phase::Starting
-            ) {
-                sleep(RENEWAL_INTERVAL).await;
-            }
-            self.is_probed.send_replace(true);
-        };
-        over.run_until_cancelled(starting).await;
-        over.cancelled().await;
-        self.is_probed.send_replace(false);
     }
 }

@@ -282,7 +282,7 @@ impl Service {
     pub(crate) fn unit(&self) -> Option<&str> {
         match &self.launch {
             ServiceLaunch::Unit(unit) => Some(unit),
-            _ if self.is_app() => self.context.surroundings.get()?.unit.as_deref(),
+            _ if self.is_app() => self.context.surroundings.unit.as_deref(),
             _ => None,
         }
     }
@@ -517,7 +517,7 @@ impl Service {
 
     /// What replicates the SQLite files that it may write.
     pub(crate) fn pages(&self) -> Option<&Primary> {
-        let primary = self.context.cluster.get()?.primary.as_ref();
+        let primary = self.context.primary.as_ref();
         primary.filter(|primary| primary.holds_responses() && self.is_on_writer())
     }
 

@@ -4,7 +4,7 @@
 
 use std::future::pending;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 use std::{env, fmt, io};
@@ -13,11 +13,12 @@ use basic_agent_api_types::autopilot::{AppProcess, Phase, ProcessState, ServiceP
 use basic_agent_api_types::candidacy::ConditionKind;
 use basic_agent_api_types::candidacy::NodeCondition;
 use basic_agent_api_types::finding::Finding;
-use basic_agent_config::{Config, RunOn};
+use basic_agent_config::{Config, RunOn, Settings};
 use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_control::health::LocalHealth;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
+use basic_agent_wiring::databases::Databases;
 use basic_balancer::Target;
 use basic_balancer::probe::AppState;
 use basic_os::pace;
@@ -31,7 +32,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::CALL_TIMEOUT;
-use crate::context::ClusterParts;
 pub use crate::context::Surroundings;
 use crate::context::{Context, Variables};
 use crate::health::{self, Verdict};
@@ -57,12 +57,33 @@ const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The packaged unit's `ExecStopPost=` kills the units that this file in its state directory lists.
 const LEASED_UNITS: &str = "leased-units";
 
+/// What a supervisor is built from.
+#[derive(Debug)]
+pub struct Parts {
+    /// The settings in force, whose health check can be reloaded.
+    pub reloaded: watch::Receiver<Arc<Config>>,
+    /// Where the app listens.
+    pub app: Target,
+    /// The account of the app, the services and the jobs. `None` is the agent's own.
+    pub user: Option<User>,
+    /// Where and how they run.
+    pub surroundings: Surroundings,
+    /// Receives the app's conditions, and has those of the other nodes.
+    pub conditions: Conditions,
+    /// Stores how the app and its services usually behave.
+    pub records: Records,
+    /// It is asked about locks when the app fails.
+    pub primary: Option<Primary>,
+    /// The further database servers. They are asked about locks too, and a new writer's processes wait for them.
+    pub databases: Databases,
+}
+
 /// This node's app, services and jobs. Without `[app] command` or `unit`, it only probes the app.
 #[derive(Debug)]
 pub struct Supervisor {
     pub(crate) context: Arc<Context>,
     app: Arc<Service>,
-    /// The app, and then the services and the jobs. The released `Jobs::new` adds the jobs late.
+    /// The app, and then the services and the jobs.
     tasks: watch::Sender<Vec<Arc<Service>>>,
     /// The services that are containers, which only a restart of the agent changes.
     containers: Vec<Arc<Service>>,
@@ -83,39 +104,25 @@ pub(crate) struct Restarting<'a>(&'a Supervisor);
 
 impl Supervisor {
     /// Returns the handle and its task. The app starts with [`Supervisor::start`].
-    pub fn new(
-        settings: watch::Receiver<Arc<Config>>,
-        node: &str,
-        app: Target,
-    ) -> (Arc<Self>, impl Future<Output = ()> + use<>) {
-        Self::with_surroundings(settings, node, app, None, None)
-    }
-
-    /// Like [`Supervisor::new`], with the account and the surroundings of the app, the services and the jobs.
-    pub fn with_surroundings(
-        settings: watch::Receiver<Arc<Config>>,
-        node: &str,
-        app: Target,
-        user: Option<User>,
-        surroundings: Option<Surroundings>,
-    ) -> (Arc<Self>, impl Future<Output = ()> + use<>) {
-        let launch = settings.borrow().launch.clone();
-        let is_on_writer = surroundings.iter().any(|it| it.run_on == RunOn::Writer);
+    pub fn new(settings: &Settings, parts: Parts) -> (Arc<Self>, impl Future<Output = ()> + use<>) {
+        let launch = settings.launch.clone();
         let context = Arc::new(Context {
-            node: node.to_owned(),
+            node: parts.conditions.cluster().identity().id.to_string(),
             shared_variables: watch::Sender::new(launch.environment.is_none().then(Vec::new)),
             launch,
-            app,
-            settings,
-            user: user.map(OnceLock::from).unwrap_or_default(),
-            surroundings: surroundings.map(OnceLock::from).unwrap_or_default(),
+            app: parts.app,
+            settings: parts.reloaded,
+            user: parts.user,
+            surroundings: parts.surroundings,
             lease: OnceLock::new(),
             loaded: OnceLock::new(),
-            is_app_on_writer: AtomicBool::new(is_on_writer),
+            is_app_on_writer: settings.run_on == RunOn::Writer,
             proxies: OnceLock::new(),
             withdrawal: watch::Sender::new(None),
-            cluster: OnceLock::new(),
-            databases: OnceLock::new(),
+            conditions: parts.conditions,
+            records: parts.records,
+            primary: parts.primary,
+            databases: parts.databases,
             blame: watch::Sender::default(),
             is_migrating: watch::Sender::new(false),
             is_updating: watch::Sender::new(false),
@@ -127,12 +134,7 @@ impl Supervisor {
             sampled: watch::Sender::default(),
         });
         let mut services = vec![Arc::new(Service::app(context.clone()))];
-        for (name, settings) in context
-            .surroundings
-            .get()
-            .iter()
-            .flat_map(|it| &it.services)
-        {
+        for (name, settings) in &settings.services {
             services.push(Arc::new(Service::configured(
                 context.clone(),
                 name,
@@ -140,6 +142,9 @@ impl Supervisor {
             )));
         }
         let _ = (context.services).set(services.iter().map(Arc::downgrade).collect());
+        for (name, settings) in &settings.jobs {
+            services.push(Arc::new(Service::job(context.clone(), name, settings)));
+        }
         let this = Arc::new(Self {
             context,
             app: services[0].clone(),
@@ -167,27 +172,6 @@ impl Supervisor {
             );
             pending::<()>().await;
         })
-    }
-
-    /// Reports the app's conditions to `conditions` from now on. `primary` is asked about locks. Call it before the start.
-    pub fn observe_with(&self, conditions: Conditions, records: Records, primary: Option<Primary>) {
-        let _ = self.context.cluster.set(ClusterParts {
-            conditions,
-            records,
-            primary,
-        });
-        self.context.changed.send_replace(());
-    }
-
-    /// Also asks the further database servers about locks, and lets a new writer's processes wait for them. Call it
-    /// before the start.
-    pub fn include_databases(&self, databases: basic_agent_wiring::databases::Databases) {
-        let _ = self.context.databases.set(databases);
-    }
-
-    /// Sets the account of the app and the jobs. Call it before the start.
-    pub fn run_as(&self, user: Option<User>) {
-        user.map(|user| self.context.user.set(user));
     }
 
     /// Launches what runs on every node, and waits a bounded time until it is healthy or has failed.
@@ -450,9 +434,7 @@ impl Supervisor {
             cause,
             reason,
         } = Verdict::of(&conditions);
-        if let Some(parts) = self.context.cluster.get() {
-            parts.conditions.report(Observer::App, conditions);
-        }
+        self.context.conditions.report(Observer::App, conditions);
         let checks = &parts[0].life.checks;
         self.health.send_if_modified(|health| {
             let is_new = health.state != state

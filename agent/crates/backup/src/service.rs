@@ -121,17 +121,19 @@ impl Service {
             let earlier = self.current.borrow().clone();
             // The settings may have changed since `new`.
             let backups = self.open(&settings);
-            let earlier = earlier.as_ref().and_then(|it| it.place());
-            if let Some((place, earlier)) = backups.as_ref().and_then(|it| it.place()).zip(earlier)
-            {
-                place.access.inherit(&earlier.access).await;
+            if let Some((backups, earlier)) = backups.as_ref().zip(earlier) {
+                backups
+                    .place()
+                    .access
+                    .inherit(&earlier.place().access)
+                    .await;
             }
             self.current.send_replace(backups.clone());
             drills.follow_settings(&settings, backups.clone());
             let cluster = self.node.cluster.clone();
             let running = async move {
                 match backups {
-                    Some(backups) => backups.run_all(cluster).await,
+                    Some(backups) => backups.run(cluster).await,
                     None => pending().await,
                 }
             };
@@ -170,7 +172,7 @@ impl Service {
     fn open(&self, settings: &Settings) -> Option<Arc<Backups>> {
         let node = &self.node;
         let location = Location::of(settings, &settings.offsite)?;
-        let hosts = Some(self.hosts.clone());
+        let hosts = self.hosts.clone();
         let place = Place::new(location, &settings.offsite, node.records.clone(), hosts);
         let continuous = Continuous::open(settings, &place, node);
         Backups::open(settings, place, node, continuous)
@@ -194,7 +196,7 @@ impl CurrentBackups {
 
     /// Reads the owner record of the storage, for [`Self::until_replaced`]. An unreachable storage shows nothing.
     pub async fn read_owner(&self) {
-        if let Some(place) = self.get().and_then(|it| it.place().cloned())
+        if let Some(place) = self.get().map(|backups| backups.place().clone())
             && let Err(error) = place.read_owner().await
         {
             debug!(%error, "cannot read the owner of the backups");
@@ -208,7 +210,7 @@ impl CurrentBackups {
             let place = current
                 .borrow_and_update()
                 .as_ref()
-                .and_then(|it| it.place().cloned());
+                .map(|backups| backups.place().clone());
             let replaced = async {
                 let Some(place) = place else {
                     return pending().await;
@@ -227,7 +229,7 @@ impl CurrentBackups {
     /// The directory or the URL of the continuous backup, if there is one.
     pub fn continuous_place(&self) -> Option<String> {
         let backups = self.get().filter(|it| it.continuous().is_some())?;
-        Some(backups.place()?.access.location.to_string())
+        Some(backups.place().access.location.to_string())
     }
 
     /// On the writer, stores all that the continuous backup still lacks. Elsewhere, and without one, there is nothing to do.
@@ -264,13 +266,6 @@ impl Flusher {
         let member = member.ok_or_else(|| io::Error::other("it has left"))?;
         let limit = Occasion::Handover.limit() + CALL_TIMEOUT;
         self.rpc.call(member, FLUSH, &(), limit).await
-    }
-}
-
-/// For the released constructors, whose backups never change.
-impl From<Option<Arc<Backups>>> for CurrentBackups {
-    fn from(backups: Option<Arc<Backups>>) -> Self {
-        Self(watch::channel(backups).1)
     }
 }
 

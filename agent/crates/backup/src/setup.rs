@@ -212,7 +212,7 @@ impl Responder {
         config.key_file = Some(scratch.path().join(setup.key_file()));
         config.credentials_file = Some(scratch.path().join(CREDENTIALS_FILE));
         let url = StorageUrl::parse(&setup.url).ok_or(io::ErrorKind::InvalidInput)?;
-        let hosts = Some(self.hosts.clone());
+        let hosts = self.hosts.clone();
         let place = Place::new(Location::Bucket(url), &config, self.records.clone(), hosts);
         let storage = place.enter().await.map_err(io::Error::other)?.storage;
         let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;

@@ -72,7 +72,7 @@ pub struct Links {
     parts: Parts,
     /// By link id.
     carriers: Mutex<BTreeMap<String, Arc<Carrier>>>,
-    /// Set late: the links open before the proxy runs, and the monitor that counts needs the running proxy.
+    /// Set once the monitor exists. It needs the running proxy, and the links must open before that.
     count_errors: OnceLock<Box<dyn Fn() -> usize + Send + Sync>>,
 }
 

@@ -11,7 +11,7 @@ use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_membership::{Cluster, MemberState};
 use basic_os::pace;
 use basic_primary::Primary;
-use basic_sql::{Acknowledgement, Database, Member, Membership, Permit, Stream};
+use basic_sql::{Acknowledgement, Barrier, Database, Member, Membership, Permit, Stream};
 use basic_sync::net::Handle;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -51,36 +51,38 @@ pub fn settings(config: &Config, node: &str) -> Option<basic_sql::Config> {
     })
 }
 
+/// What database replication is connected to.
+pub struct Parts {
+    /// With it, the database leaves replication to the servers.
+    pub primary: Option<Primary>,
+    /// What the changes that peers pull from this node wait for.
+    pub barrier: Option<Barrier>,
+    /// Connects to the peers.
+    pub connector: Connector,
+    /// The peers' connections.
+    pub incoming: mpsc::Receiver<Incoming>,
+    /// The members and their conditions.
+    pub conditions: Conditions,
+    /// The document store, which must catch up before the records count.
+    pub replica: Handle,
+    /// The records, which hold the id offsets and the last writer.
+    pub records: Records,
+}
+
 /// Returns the handle, and the task to spawn once the other members have been discovered.
 pub fn open(
     settings: basic_sql::Config,
-    connector: Connector,
-    incoming: mpsc::Receiver<Incoming>,
-    cluster: Cluster,
-    replica: Handle,
-    records: Records,
+    parts: Parts,
 ) -> (Database, impl Future<Output = ()> + Send) {
-    open_with(
-        settings,
-        None,
+    let Parts {
+        primary,
+        barrier,
         connector,
         incoming,
-        Conditions::new(cluster),
+        conditions,
         replica,
         records,
-    )
-}
-
-/// Like [`open`]. With `primary`, the database leaves replication to it.
-pub fn open_with(
-    settings: basic_sql::Config,
-    primary: Option<Primary>,
-    connector: Connector,
-    incoming: mpsc::Receiver<Incoming>,
-    conditions: Conditions,
-    replica: Handle,
-    records: Records,
-) -> (Database, impl Future<Output = ()> + Send) {
+    } = parts;
     let connect: basic_sql::Connect = Box::new(move |node, address| {
         let connector = connector.clone();
         Box::pin(async move {
@@ -90,7 +92,7 @@ pub fn open_with(
     });
     let is_shared = settings.shared;
     let primary = primary.map(|primary| Arc::new(primary) as Arc<dyn basic_sql::Primary>);
-    let (database, replicating) = Database::with_primary(settings, connect, primary);
+    let (database, replicating) = Database::new(settings, connect, primary, barrier);
     let handle = database.clone();
     let task = async move {
         let apply = || {
@@ -132,10 +134,11 @@ pub(crate) fn without_peers(
     let connect: basic_sql::Connect =
         Box::new(|_, _| Box::pin(async { Err(std::io::ErrorKind::Unsupported.into()) }));
     let primary = Arc::new(primary) as Arc<dyn basic_sql::Primary>;
-    Some(Database::with_primary(
+    Some(Database::new(
         settings(config, node)?,
         connect,
         Some(primary),
+        None,
     ))
 }
 

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
@@ -10,14 +9,12 @@ use basic_agent_config::Settings;
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
-use basic_balancer::ResponseGate;
 use basic_directories::{Connect, Directories, Member, SqliteAccess, Stream};
-use basic_membership::{AnnouncedState, Cluster};
+use basic_membership::AnnouncedState;
 use basic_writer::Quorum;
 use basic_writer::Voter;
 use tracing::error;
 
-use crate::hold::Holds;
 use crate::{database, stores};
 
 mod certificates;
@@ -32,7 +29,7 @@ const IDLE_LAG_MAX: Duration = Duration::from_millis(500);
 const SERVING_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// The settings; `None` on a node without directories.
-pub fn settings_for(settings: &Settings) -> Option<basic_directories::Config> {
+pub fn settings(settings: &Settings) -> Option<basic_directories::Config> {
     let directories = &settings.directories;
     if directories.paths.is_empty() || settings.node.is_witness() {
         return None;
@@ -54,25 +51,13 @@ pub fn settings_for(settings: &Settings) -> Option<basic_directories::Config> {
     Some(own)
 }
 
-/// Returns the handle and its task.
+/// Returns the handle and its task. With `voter`, the writer record decides whose copy makes a file durable.
 ///
 /// # Errors
 /// The directories overlap, or their indexes cannot be opened.
 pub fn open(
     settings: &basic_directories::Config,
-    cluster: &Cluster,
-    rpc: &Rpc,
-    records: Records,
-) -> io::Result<(Directories, impl Future<Output = ()> + Send + use<>)> {
-    let conditions = Conditions::new(cluster.clone());
-    open_with(settings, None, None, conditions, rpc, records)
-}
-
-/// Like [`open`]. With `sqlite`, backups include the SQLite files in the directories. With `voter`, the writer
-/// record decides whose copy makes a file durable.
-pub fn open_with(
-    settings: &basic_directories::Config,
-    sqlite: Option<Box<dyn SqliteAccess>>,
+    sqlite: Box<dyn SqliteAccess>,
     voter: Option<Voter>,
     conditions: Conditions,
     rpc: &Rpc,
@@ -87,7 +72,7 @@ pub fn open_with(
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
     });
-    let directories = Directories::with_sqlite(settings, connect, sqlite)?;
+    let directories = Directories::open(settings, connect, Some(sqlite))?;
     let (handle, incoming) = (directories.clone(), rpc.accept(METHOD));
     let task = async move {
         let serving = stores::serve("directories for peers", incoming, |peer, stream| {
@@ -115,7 +100,7 @@ pub fn open_with(
         };
         tokio::select! {
             biased;
-            () = stores::follow_members(conditions.cluster(), Some(&records), apply) => {}
+            () = stores::follow_members(conditions.cluster(), &records, apply) => {}
             () = following_conditions => {}
             () = following_votes => {}
             () = serving => {}
@@ -123,16 +108,6 @@ pub fn open_with(
         }
     };
     Ok((handle, task))
-}
-
-/// Holds responses until their files are replicated. With a voter, a write whose files are on no other node is not
-/// acknowledged, unless the writer has no standby.
-pub fn gate(
-    directories: Directories,
-    cluster: &Cluster,
-    voter: Option<&Voter>,
-) -> Arc<dyn ResponseGate> {
-    Holds::new(cluster, voter, Some(directories), None)
 }
 
 /// What is the matter with this node's files. With `lags`, the writer has stopped waiting for this node.

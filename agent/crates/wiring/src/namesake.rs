@@ -22,12 +22,7 @@ const RESPONSE_BYTES_MAX: u64 = 256;
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Responds to each connection until the channel closes.
-pub async fn answer(incoming: mpsc::Receiver<Incoming>, cluster: Cluster) {
-    answer_as(incoming, cluster, Generation::default()).await;
-}
-
-/// Like [`answer`], for an agent of any generation.
-pub async fn answer_as(
+pub async fn answer(
     mut incoming: mpsc::Receiver<Incoming>,
     cluster: Cluster,
     generation: Generation,

@@ -130,8 +130,9 @@ impl OpenedPrimary {
     ) -> Option<Self> {
         let cluster = conditions.cluster();
         let own = settings_for(settings, cluster.identity().id.as_str())?;
-        let primary = Primary::new(own, voter, stores::connect(rpc.clone(), method), launcher);
-        primary.set_client_connector(stores::connect_clients(rpc.clone(), clients_method));
+        let connect = stores::connect(rpc.clone(), method);
+        let connect_client = stores::connect_clients(rpc.clone(), clients_method);
+        let primary = Primary::new(own, voter, connect, connect_client, launcher);
         let seed = isolation::unmet_seed(settings, cluster);
         primary.set_isolation(seed.as_ref().map(isolation::seed_is_silent));
         Some(Self {

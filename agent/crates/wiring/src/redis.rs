@@ -37,21 +37,39 @@ pub struct RedisNode {
     is_starting: Arc<Notify>,
 }
 
+/// What Redis is connected to.
+pub struct Parts {
+    /// The members and their conditions.
+    pub conditions: Conditions,
+    /// This node's peer address.
+    pub address: SocketAddr,
+    /// The connections between agents.
+    pub rpc: Rpc,
+    /// The records, which name the removed members and pause the failover.
+    pub records: Records,
+    /// The voter of the cluster's writer record.
+    pub cluster_voter: Option<Voter>,
+    /// Starts the server.
+    pub launcher: Launcher,
+    /// What the commands of this node's clients wait for.
+    pub barrier: Option<basic_sql::Barrier>,
+}
+
 impl RedisNode {
-    /// Returns the handle and its task. `cluster_voter` is that of the cluster's writer record, and `address` is
-    /// this node's peer address.
+    /// Returns the handle and its task.
     ///
     /// # Errors
     /// If the stored record cannot be read.
-    pub fn new(
-        settings: &Settings,
-        conditions: Conditions,
-        address: SocketAddr,
-        rpc: Rpc,
-        records: Records,
-        cluster_voter: Option<Voter>,
-        launcher: Launcher,
-    ) -> io::Result<(Self, BoxFuture<'static, ()>)> {
+    pub fn open(settings: &Settings, parts: Parts) -> io::Result<(Self, BoxFuture<'static, ()>)> {
+        let Parts {
+            conditions,
+            address,
+            rpc,
+            records,
+            cluster_voter,
+            launcher,
+            barrier,
+        } = parts;
         let cluster = conditions.cluster().clone();
         let mut node = Self::default();
         let mut ballot = Ballot {
@@ -61,7 +79,7 @@ impl RedisNode {
             incoming: rpc.accept(VOTES_METHOD),
             is_witness: settings.redis.is_none(),
             disks: vec![settings.node.data_dir.clone()],
-            records: Some(records.clone()),
+            records: records.clone(),
         };
         let Some(own) = &settings.redis else {
             let slot = node.voter.clone();
@@ -87,8 +105,15 @@ impl RedisNode {
         let incoming_clients = rpc.accept(CLIENTS_METHOD);
         let connect = stores::connect(rpc.clone(), METHOD);
         let own = self::settings(own, cluster.identity().id.as_str());
-        let redis = Redis::new(own, voter.clone(), connect, launcher);
-        redis.set_client_connector(stores::connect_clients(rpc, CLIENTS_METHOD));
+        let connect_client = stores::connect_clients(rpc, CLIENTS_METHOD);
+        let redis = Redis::new(
+            own,
+            voter.clone(),
+            connect,
+            connect_client,
+            barrier,
+            launcher,
+        );
         node.redis = Some(redis.clone());
         node.voter = Arc::new(voter.clone().into());
         let task = async move {

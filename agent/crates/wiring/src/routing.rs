@@ -35,40 +35,17 @@ const LOOK: Duration = Duration::from_millis(50);
 const START_HOLD: Duration = Duration::from_secs(10);
 
 /// Keeps the balancer's endpoints in sync with the members and the servers without an agent.
+///
+/// It refuses the nodes whose database is not current. `run_on` is this node's setting, which differs from that of
+/// others while it is being changed.
 pub async fn feed_balancer(
-    cluster: Cluster,
-    registry: Registry,
-    balancer: Balancer,
-    replica: Handle,
-    targets: Targets,
-) {
-    feed_serving(cluster, registry, balancer, replica, targets, None).await;
-}
-
-/// Like [`feed_balancer`], and refuses the nodes whose database is not current.
-pub async fn feed_serving(
-    cluster: Cluster,
-    registry: Registry,
-    balancer: Balancer,
-    replica: Handle,
-    targets: Targets,
-    database: Option<Database>,
-) {
-    feed_placed(
-        cluster, registry, balancer, replica, targets, database, None,
-    )
-    .await;
-}
-
-/// Like [`feed_serving`]. `run_on` is this node's setting, which differs from that of others while it is being changed.
-pub async fn feed_placed(
     cluster: Cluster,
     registry: Registry,
     balancer: Balancer,
     replica: Handle,
     mut targets: Targets,
     database: Option<Database>,
-    run_on: Option<RunOn>,
+    run_on: RunOn,
 ) {
     let mut serving = database
         .as_ref()
@@ -123,7 +100,7 @@ pub async fn feed_placed(
                 }
             }
         }
-        let is_holding = run_on == Some(RunOn::All)
+        let is_holding = run_on == RunOn::All
             && !endpoints.iter().any(is_accepting)
             && (is_starting || members.iter().any(is_restarting));
         // No request may find the endpoints of a restart without the hold.
@@ -213,8 +190,8 @@ fn admission(member: &Member) -> Option<Admission> {
 }
 
 /// Whether this node expects an app on every node, and `member` stands by without one.
-fn runs_no_app(member: &Member, run_on: Option<RunOn>) -> bool {
-    run_on == Some(RunOn::All) && member.metadata.app.hold.is_some()
+fn runs_no_app(member: &Member, run_on: RunOn) -> bool {
+    run_on == RunOn::All && member.metadata.app.hold.is_some()
 }
 
 /// Whether the member will take requests again when a planned restart of its app has ended.

@@ -1,14 +1,13 @@
 //! What the voter and every replicated store need of the agent: the members, and their connections.
 
 use basic_agent_control::conditions::Conditions;
-use basic_agent_control::records::{Changes, Records, System};
+use basic_agent_control::records::{Records, System};
 use basic_agent_control::rpc::Rpc;
 use basic_agent_peer::{Incoming, PeerStream};
 use basic_membership::Cluster;
 use basic_os::meter;
 use basic_os::pace;
 use basic_sql::{Connect, Stream};
-use futures_util::future::OptionFuture;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -17,20 +16,16 @@ use crate::multiplex;
 
 /// Calls `apply` at once, and whenever the members, the roster, or the records of removals and witnesses change. Never
 /// returns.
-pub(crate) async fn follow_members(
-    cluster: &Cluster,
-    records: Option<&Records>,
-    mut apply: impl FnMut(),
-) {
+pub(crate) async fn follow_members(cluster: &Cluster, records: &Records, mut apply: impl FnMut()) {
     let mut members = cluster.watch();
-    let mut removals = records.map(|it| it.changes(System::Members));
-    let mut witnesses = records.map(|it| it.changes(System::Database));
+    let mut removals = records.changes(System::Members);
+    let mut witnesses = records.changes(System::Database);
     loop {
         apply();
         tokio::select! {
             Ok(()) = members.changed() => {}
-            Some(()) = OptionFuture::from(removals.as_mut().map(Changes::changed)) => {}
-            Some(()) = OptionFuture::from(witnesses.as_mut().map(Changes::changed)) => {}
+            () = removals.changed() => {}
+            () = witnesses.changed() => {}
             () = pace::tick(pace::SAFETY_INTERVAL) => {}
         }
     }
@@ -49,7 +44,7 @@ pub(crate) async fn follow_conditions(
         }
     };
     tokio::join!(
-        follow_members(conditions.cluster(), Some(records), &apply),
+        follow_members(conditions.cluster(), records, &apply),
         following
     );
 }

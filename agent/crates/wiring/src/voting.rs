@@ -28,15 +28,14 @@ const METHOD: &str = "writer.messages";
 const ID_RANDOM_BITS: u32 = 20;
 
 /// Returns this node's voter and the task that runs it, if it is a witness or its cluster has a writer.
-/// Without `records`, a removal counts only if gossip has seen the node since this agent started.
 ///
 /// # Errors
 /// If the stored record cannot be read.
-pub fn open_voter(
+pub fn open(
     settings: &Settings,
     cluster: &Cluster,
     rpc: &Rpc,
-    records: Option<Records>,
+    records: Records,
 ) -> io::Result<Option<(Voter, impl Future<Output = ()> + Send + use<>)>> {
     let is_witness = settings.node.is_witness();
     let has_writer =
@@ -67,7 +66,7 @@ pub(crate) struct Ballot {
     pub(crate) is_witness: bool,
     pub(crate) disks: Vec<PathBuf>,
     /// With them, a removal also counts if gossip has not seen the node since this agent started.
-    pub(crate) records: Option<Records>,
+    pub(crate) records: Records,
 }
 
 impl Ballot {
@@ -139,7 +138,7 @@ impl Ballot {
             tokio::select! {
                 // A leader that knew no members would take the absent voters for gone.
                 biased;
-                () = stores::follow_members(&cluster, records.as_ref(), || voter.set_members(members(&cluster, records.as_ref()))) => {}
+                () = stores::follow_members(&cluster, &records, || voter.set_members(members(&cluster, &records))) => {}
                 () = on_own_thread(voting) => {}
             }
         };
@@ -166,7 +165,7 @@ pub(crate) fn disks(settings: &Settings) -> Vec<PathBuf> {
     directories
 }
 
-fn members(cluster: &Cluster, records: Option<&Records>) -> Members {
+fn members(cluster: &Cluster, records: &Records) -> Members {
     let (mut members, gossiped) = (Members::default(), cluster.members());
     // A removed node that still runs is about to hand over its roles.
     let is_running = |node: &str| {
@@ -175,7 +174,7 @@ fn members(cluster: &Cluster, records: Option<&Records>) -> Members {
             .any(|member| member.id.as_str() == node && member.live)
     };
     let known = known_members(cluster);
-    let mut removed = (records.and_then(|it| removed_names(cluster, it).ok())).unwrap_or_default();
+    let mut removed = removed_names(cluster, records).unwrap_or_default();
     removed.retain(|node| !known.contains_key(node));
     members.removed.extend(removed);
     for (node, member) in known {

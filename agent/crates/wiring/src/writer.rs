@@ -8,7 +8,7 @@ use basic_agent_api_types::candidacy::{ConditionKind, Duty};
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::finding::{Finding, Kind, Severity};
 use basic_agent_api_types::jobs::WriterStatus;
-use basic_agent_config::Settings;
+use basic_agent_config::{RunOn, Settings};
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
@@ -38,39 +38,30 @@ pub struct Writer {
     app_on_writer: bool,
     redis: RedisNode,
     databases: Databases,
-    conditions: Option<Conditions>,
+    conditions: Conditions,
     duty: Duty,
 }
 
 impl Writer {
-    /// `bare` has precedence.
+    /// With `bare`, that chooses the writer even if there is a `database`. `redis` and `databases` follow the writer.
     pub fn new(
-        node: &str,
+        settings: &Settings,
+        conditions: Conditions,
         database: Option<Database>,
         bare: Option<Primary>,
-        app_on_writer: bool,
+        redis: RedisNode,
+        databases: Databases,
     ) -> Self {
-        let node = node.to_owned();
         Self {
-            node,
+            node: conditions.cluster().identity().id.to_string(),
             database,
             bare,
-            app_on_writer,
-            redis: RedisNode::default(),
-            databases: Databases::default(),
-            conditions: None,
-            duty: Duty::Database,
+            app_on_writer: settings.run_on == RunOn::Writer,
+            redis,
+            databases,
+            conditions,
+            duty: duty(settings),
         }
-    }
-
-    /// Adds the Redis that follows this writer.
-    pub fn with_redis(self, redis: RedisNode) -> Self {
-        Self { redis, ..self }
-    }
-
-    /// Adds the further database servers, which follow this writer.
-    pub fn with_databases(self, databases: Databases) -> Self {
-        Self { databases, ..self }
     }
 
     /// The further database servers.
@@ -78,24 +69,14 @@ impl Writer {
         &self.databases
     }
 
-    /// Adds the nodes' conditions, from which the reason for a refusal follows.
-    pub fn with_conditions(self, conditions: Conditions, settings: &Settings) -> Self {
-        Self {
-            conditions: Some(conditions),
-            duty: duty(settings),
-            ..self
-        }
-    }
-
     /// Why a request that only `node` may serve must wait, as far as this node knows.
     pub fn delay(&self, node: &str) -> Option<String> {
-        crate::health::reported_delay(self.conditions.as_ref()?, node)
+        crate::health::reported_delay(&self.conditions, node)
     }
 
     /// Whether this node loses many packets to the others.
     pub fn is_lossy(&self) -> bool {
-        let conditions = self.conditions.as_ref();
-        conditions.is_some_and(|conditions| conditions.has(ConditionKind::PacketLoss))
+        self.conditions.has(ConditionKind::PacketLoss)
     }
 
     /// The Redis that follows this writer.
@@ -106,7 +87,7 @@ impl Writer {
     /// The writer's name, as it changes. `None` if this cluster never has one.
     pub fn changes(&self) -> Option<watch::Receiver<Option<String>>> {
         match &self.bare {
-            Some(bare) => bare.writer_changes(),
+            Some(bare) => Some(bare.writer_changes()),
             None => self.database.as_ref().map(Database::writer_changes),
         }
     }
@@ -254,55 +235,35 @@ impl Monitored for Writer {
     }
 }
 
-/// Sends every request through `gate`, which must pin it to the writer.
-pub fn only_on_writer(gate: Arc<dyn WriteGate>) -> Arc<dyn WriteGate> {
-    Arc::new(OnlyOnWriter {
-        gate,
-        conditions: None,
-    })
-}
-
-/// Like [`only_on_writer`], and makes requests wait while the writer announces that its app cannot serve.
+/// Sends every request through `gate`, which must pin it to the writer. Requests wait while the writer announces that its
+/// app cannot serve.
 pub fn only_on_ready_writer(
     gate: Arc<dyn WriteGate>,
     conditions: Conditions,
 ) -> Arc<dyn WriteGate> {
-    let conditions = Some(conditions);
     Arc::new(OnlyOnWriter { gate, conditions })
-}
-
-/// Pins writes to the writer, and with SQLite holds their responses until a standby has them.
-pub fn pinning_gate(primary: Primary) -> Arc<dyn WriteGate> {
-    Arc::new(Pinning {
-        primary,
-        holds: true,
-    })
 }
 
 /// Pins writes to the writer, and leaves their responses to [`crate::hold::Holds`].
 pub fn admitting_gate(primary: Primary) -> Arc<dyn WriteGate> {
-    Arc::new(Pinning {
-        primary,
-        holds: false,
-    })
+    Arc::new(Pinning { primary })
 }
 
 #[derive(Debug)]
 struct OnlyOnWriter {
     gate: Arc<dyn WriteGate>,
-    conditions: Option<Conditions>,
+    conditions: Conditions,
 }
 
 #[derive(Debug)]
 struct Pinning {
     primary: Primary,
-    holds: bool,
 }
 
 struct Pinned {
     writer: EndpointId,
-    permit: Permit,
-    holds: bool,
+    /// Counts the request as in flight.
+    _permit: Permit,
 }
 
 impl WriteGate for OnlyOnWriter {
@@ -311,7 +272,7 @@ impl WriteGate for OnlyOnWriter {
     }
 
     fn delay(&self, writer: &EndpointId) -> Option<String> {
-        crate::health::reported_delay(self.conditions.as_ref()?, writer.as_str())
+        crate::health::reported_delay(&self.conditions, writer.as_str())
     }
 
     fn covers_reads(&self) -> bool {
@@ -329,8 +290,7 @@ impl WriteGate for Pinning {
             let permit = self.primary.permit().await.map_err(for_client)?;
             Ok(Box::new(Pinned {
                 writer: EndpointId::new(permit.writer()),
-                permit,
-                holds: self.holds,
+                _permit: permit,
             }) as Box<dyn WritePermit>)
         })
     }
@@ -346,12 +306,7 @@ impl WritePermit for Pinned {
     }
 
     fn acknowledged<'a>(&'a self, _: &'a EndpointId) -> GateFuture<'a, Result<bool, String>> {
-        Box::pin(async {
-            if self.holds {
-                self.permit.acknowledged().await.map_err(for_client)?;
-            }
-            Ok(true)
-        })
+        Box::pin(async { Ok(true) })
     }
 
     fn is_fenced(&self) -> bool {

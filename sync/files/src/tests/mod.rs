@@ -21,7 +21,9 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::{Config, Connect, Directories, Kept, Member, Outcome, ProblemKind, Stream};
+use crate::{
+    Config, Connect, Directories, Kept, Member, Outcome, ProblemKind, SqliteAccess, Stream,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -34,6 +36,8 @@ struct Cluster {
     tasks: BTreeMap<usize, JoinHandle<io::Result<()>>>,
     size: usize,
     configure: fn(&mut Config),
+    /// Gives a node its access to the SQLite files.
+    sqlite: fn(usize) -> Option<Box<dyn SqliteAccess>>,
 }
 
 #[derive(Default)]
@@ -56,12 +60,21 @@ impl Cluster {
     }
 
     async fn start_with(size: usize, configure: fn(&mut Config)) -> Self {
+        Self::start_with_sqlite(size, configure, |_| None).await
+    }
+
+    async fn start_with_sqlite(
+        size: usize,
+        configure: fn(&mut Config),
+        sqlite: fn(usize) -> Option<Box<dyn SqliteAccess>>,
+    ) -> Self {
         let mut cluster = Self {
             home: tempfile::tempdir().unwrap(),
             network: Arc::default(),
             tasks: BTreeMap::new(),
             size,
             configure,
+            sqlite,
         };
         for node in 0..size {
             cluster.launch(node).await;
@@ -91,7 +104,7 @@ impl Cluster {
         (self.configure)(&mut config);
         let started = Instant::now();
         let directories = loop {
-            match Directories::open(&config, self.connector(node)) {
+            match Directories::open(&config, self.connector(node), (self.sqlite)(node)) {
                 Ok(directories) => break directories,
                 // The threads of its former run still have the index.
                 Err(error) => assert!(started.elapsed() < TIMEOUT, "{error}"),

@@ -425,7 +425,7 @@ fn nested_directories_are_refused() {
     let home = tempfile::tempdir().unwrap();
     let paths = ["a", "a/b"].map(|path| (path.replace('/', "-"), home.path().join(path)));
     let config = Config::new(paths.into(), home.path().join("state"));
-    let error = Directories::open(&config, Box::new(|_, _| unreachable!())).unwrap_err();
+    let error = Directories::open(&config, Box::new(|_, _| unreachable!()), None).unwrap_err();
     assert!(error.to_string().contains("overlap"), "{error}");
 }
 

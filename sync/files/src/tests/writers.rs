@@ -244,8 +244,12 @@ impl SqliteAccess for Locked {
 
 #[tokio::test]
 async fn a_database_that_is_not_replicated_yet_affects_only_writes() {
-    let cluster = Cluster::start_with(2, |config| config.warns_of_databases = false).await;
-    cluster.node(0).set_sqlite_access(Box::new(Locked));
+    let cluster = Cluster::start_with_sqlite(
+        2,
+        |config| config.warns_of_databases = false,
+        |node| (node == 0).then(|| Box::new(Locked) as Box<dyn SqliteAccess>),
+    )
+    .await;
     let (sent, header) = (Instant::now(), b"SQLite format 3\0\x10\0\x02\x02");
     assert_eq!(cluster.upload(0, "db", header).await, Outcome::Pending);
     assert_eq!(

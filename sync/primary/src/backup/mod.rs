@@ -6,14 +6,12 @@
 //! - `replay`, `workspace`: turn those into a database again, for every kind of restore.
 //! - `rollback`: hands such a database to the running cluster.
 //! - `drill`: the trial restore of a dump.
-//! - `released`: the released forms of `replay`.
 
 mod continuous;
 pub(crate) mod drill;
 mod dump;
 pub(crate) mod empty_server;
 mod exact_copy;
-pub(crate) mod released;
 pub(crate) mod replay;
 mod rollback;
 mod workspace;

@@ -47,8 +47,8 @@ mod view;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use basic_os::meter;
@@ -104,8 +104,8 @@ pub struct Redis(Arc<Shared>);
 struct Shared {
     config: Config,
     connect: Connect,
-    connect_client: OnceLock<Connect>,
-    barrier: OnceLock<basic_sql::Barrier>,
+    connect_client: Connect,
+    barrier: Option<basic_sql::Barrier>,
     launcher: Launcher,
     voter: Voter,
     mesh: Arc<Mesh<View>>,
@@ -126,7 +126,17 @@ struct Shared {
 
 impl Redis {
     /// `voter` is that of Redis's own record, and `connect` must lead to the peer's [`Redis::serve`].
-    pub fn new(config: Config, voter: Voter, connect: Connect, launcher: Launcher) -> Self {
+    ///
+    /// `connect_client` is another way there, for the relay's clients only. A standby's connection must be its own,
+    /// because closing it fences the node. The requests of this node's clients wait at `barrier`.
+    pub fn new(
+        config: Config,
+        voter: Voter,
+        connect: Connect,
+        connect_client: Connect,
+        barrier: Option<basic_sql::Barrier>,
+        launcher: Launcher,
+    ) -> Self {
         let quorum = voter.quorum().borrow().clone();
         let access = watch::Sender::default();
         let released = watch::Sender::default();
@@ -154,8 +164,8 @@ impl Redis {
             started: basic_sql::StartGrace::begin(),
             config,
             connect,
-            connect_client: OnceLock::new(),
-            barrier: OnceLock::new(),
+            connect_client,
+            barrier,
             launcher,
             voter,
             access,
@@ -169,17 +179,6 @@ impl Redis {
             remote_clients: Semaphore::new(REMOTE_CLIENTS_MAX),
             admission: outside::Admission::default(),
         }))
-    }
-
-    /// Sets another way to the peer's [`Redis::serve`], for the relay's clients only. A standby's connection must be
-    /// its own, because closing it fences the node.
-    pub fn set_client_connector(&self, connect: Connect) {
-        self.0.connect_client.get_or_init(|| connect);
-    }
-
-    /// Makes the requests of this node's clients wait at `barrier`. Call it before the relay runs.
-    pub fn set_barrier(&self, barrier: basic_sql::Barrier) {
-        self.0.barrier.get_or_init(|| barrier);
     }
 
     /// Runs the node until the future is dropped, which stops the server. `cluster` is the voter of the cluster's writer record.

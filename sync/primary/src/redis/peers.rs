@@ -55,8 +55,11 @@ impl Redis {
     pub(super) async fn open(&self, node: &str, request: &Request) -> io::Result<Box<dyn Stream>> {
         let address = self.view().others.get(node).map(|member| member.address);
         let is_client = matches!(request, Request::Client(_));
-        let connect = self.0.connect_client.get().filter(|_| is_client);
-        let connect = connect.unwrap_or(&self.0.connect);
+        let connect = if is_client {
+            &self.0.connect_client
+        } else {
+            &self.0.connect
+        };
         let opening = async {
             let address = address.ok_or(io::ErrorKind::NotFound)?;
             let mut stream = connect(node.to_owned(), address).await?;

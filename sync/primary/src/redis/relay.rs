@@ -91,7 +91,7 @@ impl Relay for Redis {
     }
 
     fn barrier(&self) -> Option<basic_sql::Barrier> {
-        self.0.barrier.get().cloned()
+        self.0.barrier.clone()
     }
 
     fn no_writer(&self) -> Error {

@@ -82,8 +82,11 @@ impl Primary {
             .get(node)
             .map(|member| member.address);
         let is_client = purpose.is_client();
-        let connect = self.0.connect_client.get().filter(|_| is_client);
-        let connect = connect.unwrap_or(&self.0.connect);
+        let connect = if is_client {
+            &self.0.connect_client
+        } else {
+            &self.0.connect
+        };
         let opening = async {
             let mut stream =
                 connect(node.to_owned(), address.ok_or(io::ErrorKind::NotFound)?).await?;

@@ -155,17 +155,6 @@ impl Database {
         Ok(Backup::new(content, omitted))
     }
 
-    /// Like [`Database::restore_as`] with [`Restore::RollBack`].
-    pub async fn restore(
-        &self,
-        backup: impl Stream<Item = Bytes>,
-        delete_newer: bool,
-    ) -> Result<Outcome> {
-        let restoring = self.restore_as(backup, Restore::RollBack { delete_newer });
-        let Restored { tables, saved, .. } = restoring.await?;
-        Ok(Outcome { tables, saved })
-    }
-
     /// Restores a [`Database::backup`]. A truncated one changes nothing.
     pub async fn restore_as(
         &self,

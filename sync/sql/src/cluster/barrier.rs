@@ -9,13 +9,8 @@ use super::Database;
 pub type Barrier = Arc<dyn Fn() -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> + Send + Sync>;
 
 impl Database {
-    /// Makes the changes that peers pull from this node wait at `barrier`.
-    pub fn set_barrier(&self, barrier: Barrier) {
-        self.0.barrier.get_or_init(|| barrier);
-    }
-
     pub(super) async fn pass_barrier(&self) {
-        if let Some(wait) = self.0.barrier.get().and_then(|barrier| barrier()) {
+        if let Some(wait) = self.0.barrier.as_ref().and_then(|barrier| barrier()) {
             wait.await;
         }
     }

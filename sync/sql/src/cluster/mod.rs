@@ -93,13 +93,13 @@ pub struct Database(Arc<Shared>);
 struct Shared {
     config: Arc<Config>,
     connect: Connect,
-    /// The released [`Database::delegate`] sets it late.
-    primary: OnceLock<Arc<dyn Primary>>,
-    barrier: OnceLock<Barrier>,
+    primary: Option<Arc<dyn Primary>>,
+    barrier: Option<Barrier>,
     mesh: Arc<Mesh<View>>,
     serving: watch::Sender<Option<BTreeSet<String>>>,
     writer: watch::Sender<Option<String>>,
     jobs: mpsc::SyncSender<Job>,
+    /// Set by the worker, which is built from this handle.
     worker: Arc<OnceLock<Thread>>,
     stopped: AtomicBool,
     capture_requests: AtomicU64,
@@ -120,17 +120,17 @@ struct Running(Database);
 impl Database {
     /// Returns the handle and the task that replicates until it is dropped. The task outlasts any
     /// failure of the database, and ends only on a defect. Set the membership before polling it.
-    pub fn new(config: Config, connect: Connect) -> (Self, impl Future<Output = ()> + Send) {
-        Self::with_primary(config, connect, None)
-    }
-
-    /// Like [`Database::new`]. With `primary`, a shared database leaves replication to it.
-    pub fn with_primary(
+    ///
+    /// With `primary`, a shared database leaves replication to it. The changes that peers pull from this node wait at
+    /// `barrier`.
+    pub fn new(
         config: Config,
         connect: Connect,
         primary: Option<Arc<dyn Primary>>,
+        barrier: Option<Barrier>,
     ) -> (Self, impl Future<Output = ()> + Send) {
-        let (database, queue) = Self::with_clock(config, connect, primary, Box::new(Instant::now));
+        let (database, queue) =
+            Self::with_clock(config, connect, primary, barrier, Box::new(Instant::now));
         (database.clone(), Running(database).run(queue))
     }
 
@@ -138,6 +138,7 @@ impl Database {
         config: Config,
         connect: Connect,
         primary: Option<Arc<dyn Primary>>,
+        barrier: Option<Barrier>,
         clock: Clock,
     ) -> (Self, mpsc::Receiver<Job>) {
         let config = Arc::new(config);
@@ -163,8 +164,8 @@ impl Database {
             started: crate::StartGrace::begin(),
             config,
             connect,
-            primary: primary.map(OnceLock::from).unwrap_or_default(),
-            barrier: OnceLock::new(),
+            primary,
+            barrier,
             serving,
             writer,
             jobs,
@@ -233,7 +234,7 @@ impl Database {
     /// The writer of [`Database::report`], as it changes.
     pub fn writer_changes(&self) -> watch::Receiver<Option<String>> {
         self.primary()
-            .and_then(Primary::writer_changes)
+            .map(Primary::writer_changes)
             .unwrap_or_else(|| self.0.writer.subscribe())
     }
 

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read, Seek};
-use std::sync::Arc;
 
 use async_trait::async_trait;
 use tempfile::SpooledTempFile;
@@ -24,9 +23,7 @@ pub trait Primary: Send + Sync {
     fn failover(&self) -> Failover;
     fn is_ready(&self) -> bool;
     fn serving(&self) -> watch::Receiver<Option<BTreeSet<String>>>;
-    fn writer_changes(&self) -> Option<watch::Receiver<Option<String>>> {
-        None
-    }
+    fn writer_changes(&self) -> watch::Receiver<Option<String>>;
     /// Identifies the writer's database among all that were ever founded.
     fn cluster(&self) -> Option<u64>;
     async fn started(&self);
@@ -35,31 +32,16 @@ pub trait Primary: Send + Sync {
     async fn plan(&self) -> Result<Plan>;
     async fn change_writer(&self, node: &str, consent: Consent) -> Result<()>;
     fn may_hold_only_copy(&self, node: &str) -> bool;
-    fn successors(&self) -> Vec<String> {
-        Vec::new()
-    }
+    fn successors(&self) -> Vec<String>;
     async fn verify(&self) -> Verification;
     async fn adopt(&self, as_source: bool) -> Result<Outcome>;
     /// Appends a dump to `file`, and returns what it lacks.
-    async fn backup(&self, file: &File) -> Result<Vec<String>>;
-    /// Like [`Primary::backup`], with the reasons.
-    async fn backup_and_report(&self, file: &File) -> Result<Vec<Omission>> {
-        Ok(Omission::of_stored(None, &self.backup(file).await?))
-    }
-    async fn restore(&self, dump: File, delete_newer: bool) -> Result<Outcome>;
-    /// Like [`Primary::restore`], and reports what it has left out.
-    async fn restore_and_report(&self, dump: File, delete_newer: bool) -> Result<Restored> {
-        self.restore(dump, delete_newer).await.map(Restored::from)
-    }
+    async fn backup(&self, file: &File) -> Result<Vec<Omission>>;
+    async fn restore(&self, dump: File, delete_newer: bool) -> Result<Restored>;
 }
 
 impl Database {
-    /// Leaves replication to `primary`. Call it once, before anything else, on a shared database.
-    pub fn delegate(&self, primary: Arc<dyn Primary>) {
-        let _ = self.0.primary.set(primary);
-    }
-
-    /// Sets the tables that feed sinks. After [`Database::delegate`], only they are captured.
+    /// Sets the tables that feed sinks. With a [`Primary`], only they are captured.
     pub fn set_sink_tables(&self, tables: BTreeSet<String>) {
         if self.primary().is_some() && self.0.config.url.sqlite_path().is_none() {
             self.update(|view| view.sink_tables = Some(tables));
@@ -75,7 +57,7 @@ impl Database {
     }
 
     pub(super) fn primary(&self) -> Option<&dyn Primary> {
-        self.0.primary.get().map(AsRef::as_ref)
+        self.0.primary.as_deref()
     }
 
     pub(super) fn captures_nothing(&self) -> bool {
@@ -122,7 +104,7 @@ impl Database {
     ) -> Result<(Box<dyn Read + Send + Sync>, Vec<Omission>)> {
         self.0.config.create_directory()?;
         let mut file = tempfile::tempfile_in(&self.0.config.directory)?;
-        let omitted = primary.backup_and_report(&file).await?;
+        let omitted = primary.backup(&file).await?;
         file.rewind()?;
         Ok((Box::new(file), omitted))
     }
@@ -133,9 +115,7 @@ impl Database {
         dump: SpooledTempFile,
         delete_newer: bool,
     ) -> Result<Restored> {
-        let outcome = primary
-            .restore_and_report(dump.into_file()?, delete_newer)
-            .await?;
+        let outcome = primary.restore(dump.into_file()?, delete_newer).await?;
         // The dump may hold an earlier state of the capture, which the sinks have passed.
         if self.0.config.url.sqlite_path().is_none() {
             self.on_worker(|worker| worker.remove_capture()).await?;

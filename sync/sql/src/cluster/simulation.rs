@@ -117,7 +117,7 @@ impl World {
         let (clock, network) = (self.clock.clone(), self.network.clone());
         let connect = Box::new(|_, _| unreachable!("the simulation carries all messages"));
         let (database, _) =
-            Database::with_clock(config, connect, None, Box::new(move || *clock.lock()));
+            Database::with_clock(config, connect, None, None, Box::new(move || *clock.lock()));
         let member = Member {
             address: ([127, 0, 0, 1], 1).into(),
             live: true,

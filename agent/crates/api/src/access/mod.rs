@@ -22,7 +22,6 @@ use basic_agent_control::access::{Tenants, Token, Tokens};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::operations::AuditLog;
 use basic_membership::{AnnouncedState, Cluster};
-use futures_util::future::OptionFuture;
 use futures_util::{StreamExt as _, stream};
 
 use crate::caller::Caller;
@@ -62,8 +61,7 @@ pub(crate) struct Access {
     cluster: Cluster,
     audit: AuditLog,
     replicas: Replicas,
-    /// `None` in an API that a program has built from the released parts.
-    local: Option<Arc<LocalAccess>>,
+    local: Arc<LocalAccess>,
     auth: Auth,
     insecure: bool,
     unauthorized: AtomicU64,
@@ -71,7 +69,7 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    pub(crate) fn new(parts: &Parts, local: Option<Arc<LocalAccess>>) -> Self {
+    pub(crate) fn new(parts: &Parts, local: Arc<LocalAccess>) -> Self {
         let (records, audit) = (&parts.records, parts.operations.audit());
         Self {
             tokens: Tokens::new(records.clone(), audit.clone()),
@@ -89,8 +87,11 @@ impl Access {
 
     /// Loads tokens and limits when first polled, then applies changes. Never returns.
     pub(crate) async fn follow(&self) {
-        let local = OptionFuture::from(self.local.as_deref().map(LocalAccess::follow));
-        tokio::join!(self.tokens.follow(), self.tenants.follow(), local);
+        tokio::join!(
+            self.tokens.follow(),
+            self.tenants.follow(),
+            self.local.follow()
+        );
     }
 
     /// Passes a permitted request to `route`, with a [`Caller`] among its extensions.
@@ -215,15 +216,15 @@ impl Access {
     }
 
     fn has_status_token<B>(&self, request: &Request<B>) -> bool {
-        let given = self.local.as_ref().zip(bearer(request.headers()));
         request.uri().path() == "/v1/status"
-            && given.is_some_and(|(local, secret)| local.is_status_token(secret))
+            && bearer(request.headers()).is_some_and(|secret| self.local.is_status_token(secret))
     }
 
     /// The accounts, if the API goes by them.
     fn accounts(&self) -> Option<&accounts::Accounts> {
-        let local = self.local.as_ref().filter(|it| it.goes_by_accounts())?;
-        Some(&local.accounts)
+        self.local
+            .goes_by_accounts()
+            .then_some(&self.local.accounts)
     }
 
     async fn grant(&self, client: Client, method: &Method, path: &str) -> Grant {
@@ -255,12 +256,9 @@ impl Access {
     /// Whether a loopback client may create the first token. A node that is still catching up cannot know that it is the first.
     async fn may_bootstrap(&self, client: Client) -> bool {
         let is_root = rustix::process::geteuid().is_root();
-        let is_allowed = match (&self.local, client.user) {
-            (Some(local), Some(user)) if is_root => {
-                local.accounts.class_of(user).await == Class::Admin
-            }
-            (Some(_), None) if is_root => false,
-            _ => true,
+        let is_allowed = match client.user {
+            Some(user) if is_root => self.local.accounts.class_of(user).await == Class::Admin,
+            _ => !is_root,
         };
         is_allowed
             && self.cluster.metadata().announced == AnnouncedState::Active

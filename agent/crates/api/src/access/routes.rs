@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{Access, LocalAccess};
+use super::Access;
 use crate::caller::Caller;
 use crate::extract::{JsonBody, Named, Params, WAIT_DEFAULT};
 use crate::problem::{Problem, Reply};
@@ -44,8 +44,8 @@ async fn identity(caller: Caller) -> Json<AccessIdentity> {
 
 /// Shows whether this node's API is closed to its host's accounts, and what else they can reach.
 #[utoipa::path(get, path = "/v1/access/policy", responses((status = 200, body = AccessPolicy)))]
-async fn policy(State(access): State<Arc<Access>>) -> Reply<AccessPolicy> {
-    Ok(Json(local(&access)?.policy()))
+async fn policy(State(access): State<Arc<Access>>) -> Json<AccessPolicy> {
+    Json(access.local.policy())
 }
 
 /// Makes the API of all nodes go by the caller's account, or ends that.
@@ -57,7 +57,6 @@ async fn set_policy(
     JsonBody(new): JsonBody<NewAccessPolicy>,
 ) -> Reply<AccessPolicyOutcome> {
     caller.require_verified_admin("closing or opening the API")?;
-    let local = local(&access)?;
     let action = if new.closed {
         "access-close"
     } else {
@@ -68,17 +67,7 @@ async fn set_policy(
         .audit
         .note(action, &actor, serde_json::json!(new))
         .await?;
-    Ok(Json(local.set(new.closed).await?))
-}
-
-fn local(access: &Access) -> Result<&LocalAccess, Problem> {
-    let missing = || {
-        Problem::new(
-            StatusCode::NOT_FOUND,
-            "this API does not know its host's accounts",
-        )
-    };
-    access.local.as_deref().ok_or_else(missing)
+    Ok(Json(access.local.set(new.closed).await?))
 }
 
 /// Lists the tokens, without their secrets.

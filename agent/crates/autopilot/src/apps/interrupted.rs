@@ -38,19 +38,12 @@ impl Apps {
         actor: &Actor,
         force: bool,
     ) -> Result<(), OperationError> {
-        if let Some(records) = self.records.get() {
-            let coordinator = self.supervisor.context.node.clone();
-            records
-                .put(
-                    TABLE,
-                    node,
-                    &Withdrawal {
-                        coordinator,
-                        weight,
-                    },
-                )
-                .await?;
-        }
+        let context = &self.supervisor.context;
+        let withdrawal = Withdrawal {
+            coordinator: context.node.clone(),
+            weight,
+        };
+        context.records.put(TABLE, node, &withdrawal).await?;
         self.operations
             .decide(node, Action::Weight(Some(0)), actor, force)
             .await
@@ -68,15 +61,13 @@ impl Apps {
         self.operations
             .decide(node, Action::Weight(weight), actor, force)
             .await?;
-        if let Some(records) = self.records.get() {
-            records.delete(TABLE, node).await?;
-        }
+        self.supervisor.context.records.delete(TABLE, node).await?;
         Ok(())
     }
 
     /// Runs for as long as the agent does.
-    pub async fn finish_restarts(self: Arc<Self>, records: Records) {
-        let records = self.records.get_or_init(|| records);
+    pub async fn finish_restarts(self: Arc<Self>) {
+        let records = &self.supervisor.context.records;
         let mut changes = records.changes(TABLE);
         let node = &self.supervisor.context.node;
         loop {

@@ -143,14 +143,8 @@ impl Forwarder {
             let is_fit = member.metadata.app.healthy
                 && member.state == MemberState::Active
                 && !member.directive.drain;
-            let mut parts = self.parts.supervisor.context.cluster.get().into_iter();
-            let is_impaired = parts.any(|parts| {
-                parts
-                    .conditions
-                    .of(member)
-                    .iter()
-                    .any(NodeCondition::impairs_requests)
-            });
+            let conditions = self.parts.supervisor.context.conditions.of(member);
+            let is_impaired = conditions.iter().any(NodeCondition::impairs_requests);
             // The least of such exponential draws falls to each node in proportion to its weight.
             let draw = rand::random::<f64>().ln().abs() / f64::from(member.weight());
             (!is_fit, !is_writer(member), is_impaired, draw.to_bits())

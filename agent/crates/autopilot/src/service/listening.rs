@@ -185,12 +185,8 @@ impl Service {
     /// A store that cannot be read has a finding of its own. The service is then ready once it runs.
     fn usual(&self) -> Usual {
         let program = self.program().to_owned();
-        let parts = self
-            .context
-            .cluster
-            .get()
-            .filter(|_| self.kind == ServiceKind::Service);
-        let stored = parts.and_then(|parts| parts.records.get::<Usual>(TABLE, &self.name).ok()?);
+        let records = Some(&self.context.records).filter(|_| self.kind == ServiceKind::Service);
+        let stored = records.and_then(|records| records.get::<Usual>(TABLE, &self.name).ok()?);
         let mut usual = stored
             .filter(|usual| usual.program == program)
             .unwrap_or(Usual {
@@ -202,10 +198,7 @@ impl Service {
     }
 
     async fn note_usual(&self, usual: Usual) {
-        let Some(parts) = self.context.cluster.get() else {
-            return;
-        };
-        match parts.records.put(TABLE, &self.name, &usual).await {
+        match self.context.records.put(TABLE, &self.name, &usual).await {
             Ok(()) => {
                 info!(service = self.name, ports = ?usual.ports, "noted the ports of a service");
             }

@@ -351,24 +351,15 @@ impl Service {
     }
 
     fn usual_kind(&self, request: &Request) -> Result<Option<PageKind>, RecordError> {
-        self.context
-            .cluster
-            .get()
-            .map_or(Ok(None), |parts| parts.records.get(TABLE, &request.key))
+        self.context.records.get(TABLE, &request.key)
     }
 
     /// After a failure, the next visit tries again.
     async fn store_kind(&self, request: &Request, kind: PageKind) {
-        if let Some(parts) = self.context.cluster.get() {
-            match timeout(
-                WITNESS_TIMEOUT,
-                parts.records.put(TABLE, &request.key, &kind),
-            )
-            .await
-            {
-                Ok(Ok(())) => info!(?kind, "noted how the site's front page usually responds"),
-                failure => debug!(?failure, "cannot store the front page's usual kind"),
-            }
+        let storing = self.context.records.put(TABLE, &request.key, &kind);
+        match timeout(WITNESS_TIMEOUT, storing).await {
+            Ok(Ok(())) => info!(?kind, "noted how the site's front page usually responds"),
+            failure => debug!(?failure, "cannot store the front page's usual kind"),
         }
     }
 }

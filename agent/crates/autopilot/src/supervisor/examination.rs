@@ -123,20 +123,10 @@ impl Supervisor {
 
     /// A change of writer aborts no transaction in a database that the agent does not run.
     async fn has_lock_wait(&self) -> Option<bool> {
-        let Some(primary) = self
-            .context
-            .cluster
-            .get()
-            .and_then(|parts| parts.primary.as_ref())
-        else {
+        let Some(primary) = &self.context.primary else {
             return Some(false);
         };
-        let further = self
-            .context
-            .databases
-            .get()
-            .into_iter()
-            .flat_map(|all| all.iter());
+        let further = self.context.databases.iter();
         let further =
             further.map(|(_, server)| timeout(DATABASE_TIMEOUT, server.primary.has_lock_wait()));
         let (first, further) = tokio::join!(

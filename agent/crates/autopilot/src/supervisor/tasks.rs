@@ -43,10 +43,6 @@ impl Supervisor {
             .collect()
     }
 
-    pub(crate) fn add_jobs(&self, jobs: Vec<Arc<Service>>) {
-        self.tasks.send_modify(|tasks| tasks.extend(jobs));
-    }
-
     /// Calls `run` for each task, also for those that are added before `over`, and returns once all calls have. Each gets a
     /// token that is cancelled with `over`, and when its task is retired.
     pub(crate) async fn run_each<F: Future<Output = ()>>(

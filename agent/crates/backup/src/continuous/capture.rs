@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use basic_directories::FeedCursor;
@@ -199,7 +198,7 @@ impl Continuous {
             time,
             database,
             files: None,
-            omits_redis: self.has_redis.load(Ordering::Relaxed),
+            omits_redis: self.has_redis,
             files_at: None,
             misdated_backups,
             is_end: false,

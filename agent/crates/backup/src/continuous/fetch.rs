@@ -24,7 +24,7 @@ const CHUNKS_IN_FLIGHT: usize = 32;
 pub struct Fetched<W = File> {
     /// The download has all that was acknowledged before this moment, and nothing from after the one asked for.
     pub moment: Timestamp,
-    /// The input of [`basic_primary::replay`].
+    /// The input of [`basic_primary::Replay`].
     pub database: W,
     /// Where that ends.
     pub end: LogCursor,

@@ -1,6 +1,5 @@
 //! Completes the continuous backup before a planned stop or a handover, instead of waiting for its next piece.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -89,9 +88,7 @@ impl Continuous {
     async fn flush_redis(&self) -> Result<()> {
         match &self.redis {
             Some(redis) => self.store_redis(redis).await,
-            None if self.has_redis.load(Ordering::Relaxed) => {
-                Err(other("this agent cannot read Redis"))
-            }
+            None if self.has_redis => Err(other("this agent cannot read Redis")),
             None => Ok(()),
         }
     }

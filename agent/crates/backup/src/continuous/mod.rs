@@ -45,7 +45,7 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::RestorableSpan;
 use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_config::{Config, Loaded, OffsiteConfig, Settings};
+use basic_agent_config::{Config, Loaded, Settings};
 use basic_agent_control::records::Records;
 use basic_directories::Directories;
 use basic_primary::Primary;
@@ -90,12 +90,11 @@ pub struct Continuous {
     further: Vec<Arc<Self>>,
     directories: Option<Directories>,
     records: Records,
-    /// The released [`Continuous::omit_redis`] sets it late.
-    has_redis: AtomicBool,
+    has_redis: bool,
     redis: Option<Redis>,
     /// `None` unless they may be stored.
     settings: Option<watch::Receiver<Loaded>>,
-    /// `None` for the released constructor.
+    /// `None` for a further database.
     shared_files: Option<SharedFiles>,
     mirror: Option<Arc<dyn crate::mirror::Keeper>>,
     started: Instant,
@@ -140,27 +139,6 @@ struct Lag {
 }
 
 impl Continuous {
-    /// Makes a restore say that it lacks Redis.
-    pub fn omit_redis(&self) {
-        self.has_redis.store(true, Ordering::Relaxed);
-    }
-
-    /// `None` without `[backup] continuous`.
-    pub fn new(
-        (config, offsite): (&Config, &OffsiteConfig),
-        node: &str,
-        (primary, directories): (Primary, Option<Directories>),
-        records: Records,
-    ) -> Option<Arc<Self>> {
-        let location = Location::of(config, offsite).filter(|_| offsite.continuous)?;
-        let place = Place::new(location, offsite, records.clone(), None);
-        let this = Self::at(config, place, node, primary, records);
-        Some(Arc::new(Self {
-            directories,
-            ..this
-        }))
-    }
-
     /// `None` without `[backup] continuous`.
     pub(crate) fn open(settings: &Settings, place: &Arc<Place>, node: &Node) -> Option<Arc<Self>> {
         let offsite = &settings.offsite;
@@ -182,7 +160,7 @@ impl Continuous {
         Some(Arc::new(Self {
             further: further.collect(),
             directories: node.directories.clone(),
-            has_redis: settings.redis.is_some().into(),
+            has_redis: settings.redis.is_some(),
             redis: node.redis.store().cloned(),
             settings: offsite.key_file.as_ref().map(|_| node.reloader.loaded()),
             shared_files: Some(SharedFiles::new(settings, node)),
@@ -207,7 +185,7 @@ impl Continuous {
             further: Vec::new(),
             directories: None,
             records,
-            has_redis: false.into(),
+            has_redis: false,
             redis: None,
             settings: None,
             shared_files: None,

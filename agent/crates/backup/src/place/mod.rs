@@ -29,8 +29,7 @@ pub(crate) const OWNER_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct Place {
     pub(crate) access: Access,
     records: Records,
-    /// `None` for the released constructors, which cannot call the other agents.
-    hosts: Option<Hosts>,
+    hosts: Hosts,
     refusal: watch::Sender<Option<Refusal>>,
     /// Signals a change of the secrets or of the owner record.
     changes: watch::Sender<()>,
@@ -57,7 +56,7 @@ impl Place {
         location: Location,
         config: &OffsiteConfig,
         records: Records,
-        hosts: Option<Hosts>,
+        hosts: Hosts,
     ) -> Arc<Self> {
         Arc::new(Self {
             access: Access::new(location, config),
@@ -82,10 +81,7 @@ impl Place {
     }
 
     pub(crate) async fn add_members(&self, entry: &Entry) -> Result<()> {
-        match &self.hosts {
-            Some(hosts) => hosts.add_members(&entry.storage, &entry.ids).await,
-            None => Ok(()),
-        }
+        self.hosts.add_members(&entry.storage, &entry.ids).await
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
@@ -186,12 +182,10 @@ impl Place {
         let ids = cluster_ids(&self.records).await?;
         let mut owner = storage.owner().await?;
         let title = owner.title(&ids);
-        match (title, &self.hosts) {
-            (Title::Replaced, _) => return Err(Error::Replaced),
-            (Title::Foreign, _) => return Err(Error::Foreign(owner.cluster)),
-            (Title::Own | Title::Free, Some(hosts)) => {
-                hosts.require_original(&storage, &ids).await?;
-            }
+        match title {
+            Title::Replaced => return Err(Error::Replaced),
+            Title::Foreign => return Err(Error::Foreign(owner.cluster)),
+            Title::Own | Title::Free => self.hosts.require_original(&storage, &ids).await?,
             _ => {}
         }
         if title == Title::Own && std::mem::take(&mut owner.is_requested) {

@@ -7,8 +7,8 @@ mod schedules;
 mod site;
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use basic_agent_api_types::candidacy::ConditionKind;
@@ -29,7 +29,6 @@ use tracing::debug;
 use self::site::Visitors;
 use crate::continuous::Claims;
 use crate::drill::Drills;
-use crate::schedule::Backups;
 use crate::service::CurrentBackups;
 use redundancy::Live;
 use schedules::Schedule;
@@ -48,8 +47,7 @@ pub struct SafetyMonitor {
     records: Records,
     writer: Writer,
     backups: CurrentBackups,
-    /// The released [`SafetyMonitor::report_on`] sets it late.
-    drills: OnceLock<Arc<Drills>>,
+    drills: Arc<Drills>,
     schedules: watch::Sender<Vec<(String, Schedule)>>,
     /// Whether the last report was of an outage.
     was_down: AtomicBool,
@@ -62,38 +60,23 @@ struct Takeover {
 }
 
 impl SafetyMonitor {
-    /// `backups` is this node's schedule, if it has one.
+    /// The caller spawns [`SafetyMonitor::run`].
     pub fn new(
         cluster: Cluster,
         records: Records,
         writer: Writer,
-        backups: Option<Arc<Backups>>,
-    ) -> Arc<Self> {
-        Self::with_drills(cluster, records, writer, backups.into(), None)
-    }
-
-    /// Like [`SafetyMonitor::new`], and also reports on `drills`.
-    pub fn with_drills(
-        cluster: Cluster,
-        records: Records,
-        writer: Writer,
         backups: CurrentBackups,
-        drills: Option<Arc<Drills>>,
+        drills: Arc<Drills>,
     ) -> Arc<Self> {
         Arc::new(Self {
             cluster,
             records,
             writer,
             backups,
-            drills: drills.map(OnceLock::from).unwrap_or_default(),
+            drills,
             schedules: watch::Sender::default(),
             was_down: AtomicBool::new(false),
         })
-    }
-
-    /// Adds the backup drills to the reports.
-    pub fn report_on(&self, drills: Arc<Drills>) {
-        self.drills.get_or_init(|| drills);
     }
 
     /// The state now.
@@ -138,9 +121,7 @@ impl SafetyMonitor {
         let takeover = self.records.get::<Takeover>(TAKEOVERS, LAST).ok().flatten();
         let takeover = takeover.filter(|it| status.report.writer.as_ref() == Some(&it.node));
         safety.writer_changed = takeover.map(|it| format!("{:.0}", it.at));
-        if let Some(drills) = self.drills.get() {
-            (safety.drill, safety.drill_is_overdue) = drills.report();
-        }
+        (safety.drill, safety.drill_is_overdue) = self.drills.report();
         safety
     }
 

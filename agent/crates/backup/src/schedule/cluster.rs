@@ -1,7 +1,6 @@
 //! Collects the scheduled backups of all nodes, because each keeps its own.
 
 use std::future::ready;
-use std::sync::Arc;
 
 use basic_agent_api_types::autopilot::{BackupReport, ClusterBackupList, NodeBackups};
 use basic_agent_api_types::series::UnreachableNode;
@@ -21,12 +20,7 @@ pub struct ClusterBackups {
 
 impl ClusterBackups {
     /// Serves this node's report, or the fact that it has no schedule.
-    pub fn new(own: Option<Arc<Backups>>, rpc: Rpc) -> Self {
-        Self::following(own.into(), rpc)
-    }
-
-    /// Like [`Self::new`], for backups whose settings may change.
-    pub fn following(own: CurrentBackups, rpc: Rpc) -> Self {
+    pub fn new(own: CurrentBackups, rpc: Rpc) -> Self {
         rpc.handle(METHOD, move |()| {
             ready(Ok(own.get().as_deref().map(Backups::report)))
         });

@@ -8,13 +8,13 @@ mod remote;
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
 use basic_agent_api_types::autopilot::{BackupFailure, BackupReport, BackupSchedule, KeptBackup};
 use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_config::{BackupConfig, Config, Loaded, OffsiteConfig, Settings};
+use basic_agent_config::{BackupConfig, Config, Loaded, Settings};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_agent_http::retry::RetryPolicy;
@@ -59,41 +59,22 @@ const MIRROR_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Backups {
     destination: Destination,
-    /// `None` only for the released [`Backups::new`].
-    place: Option<Arc<Place>>,
+    place: Arc<Place>,
     config: BackupConfig,
     about: About,
     replica: Handle,
     database: Option<Database>,
     databases: Databases,
-    /// `None` for the released constructors.
-    shared_files: Option<SharedFiles>,
+    shared_files: SharedFiles,
     mirror: Option<Arc<dyn crate::mirror::Keeper>>,
-    /// `None` for the released constructors.
-    records: Option<Records>,
-    // The released setters, such as `include`, set the next four late.
-    directories: OnceLock<Directories>,
-    settings: OnceLock<watch::Receiver<Loaded>>,
-    continuous: OnceLock<Arc<Continuous>>,
-    redis: OnceLock<RedisNode>,
+    records: Records,
+    directories: Option<Directories>,
+    /// The node's settings and secrets. Only an encrypted backup has them.
+    settings: watch::Receiver<Loaded>,
+    continuous: Option<Arc<Continuous>>,
+    redis: RedisNode,
     is_witness: bool,
     history: watch::Sender<History>,
-}
-
-/// What the backups include besides the documents.
-#[derive(Debug, Default)]
-struct Included {
-    place: Option<Arc<Place>>,
-    database: Option<Database>,
-    databases: Databases,
-    directories: Option<Directories>,
-    redis: Option<RedisNode>,
-    /// The node's settings and secrets. Only an encrypted backup has them.
-    settings: Option<watch::Receiver<Loaded>>,
-    shared_files: Option<SharedFiles>,
-    mirror: Option<Arc<dyn crate::mirror::Keeper>>,
-    records: Option<Records>,
-    continuous: Option<Arc<Continuous>>,
 }
 
 #[derive(Debug)]
@@ -141,127 +122,29 @@ impl Backups {
             Location::Bucket(_) => Destination::remote(&place),
             Location::Directory(_) => Destination::local(settings, node.name())?,
         };
-        let included = Included {
-            place: Some(place),
-            database: node.database.clone(),
-            databases: node.databases.clone(),
-            directories: node.directories.clone(),
-            redis: Some(node.redis.clone()),
-            settings: Some(node.reloader.loaded()),
-            shared_files: Some(SharedFiles::new(settings, node)),
-            mirror: node.mirror.clone(),
-            records: Some(node.records.clone()),
-            continuous,
-        };
-        let replica = node.replica.clone();
-        Some(Self::to(
-            destination,
-            settings,
-            node.name(),
-            replica,
-            included,
-        ))
-    }
-
-    /// `None` without `[backup] dir`.
-    pub fn new(
-        config: &Config,
-        node: &str,
-        replica: Handle,
-        database: Option<Database>,
-    ) -> Option<Arc<Self>> {
-        let destination = Destination::local(config, node)?;
-        let included = Included {
-            database,
-            ..Included::default()
-        };
-        Some(Self::to(destination, config, node, replica, included))
-    }
-
-    /// `None` without `[backup] url`.
-    pub fn offsite(
-        (config, offsite): (&Config, &OffsiteConfig),
-        node: &str,
-        (replica, records): (Handle, Records),
-        database: Option<Database>,
-    ) -> Option<Arc<Self>> {
-        let place = Place::new(
-            Location::Bucket(offsite.url.clone()?),
-            offsite,
-            records,
-            None,
-        );
-        let destination = Destination::remote(&place);
-        let included = Included {
-            place: Some(place),
-            database,
-            ..Included::default()
-        };
-        Some(Self::to(destination, config, node, replica, included))
-    }
-
-    fn to(
-        destination: Destination,
-        config: &Config,
-        node: &str,
-        replica: Handle,
-        included: Included,
-    ) -> Arc<Self> {
-        let Included {
-            place,
-            database,
-            databases,
-            directories,
-            redis,
-            settings,
-            shared_files,
-            mirror,
-            records,
-            continuous,
-        } = included;
-        Arc::new(Self {
+        Some(Arc::new(Self {
             destination,
             place,
-            config: config.backup.clone(),
+            config: settings.backup.clone(),
             about: About {
-                cluster: config.node.cluster.to_string(),
-                node: node.to_owned(),
+                cluster: settings.node.cluster.to_string(),
+                node: node.name().to_owned(),
                 agent: basic_os::version::current().to_owned(),
                 collections: None,
             },
-            replica,
-            database,
-            databases,
-            shared_files,
-            mirror,
-            records,
-            directories: directories.map(OnceLock::from).unwrap_or_default(),
-            settings: settings.map(OnceLock::from).unwrap_or_default(),
-            continuous: continuous.map(OnceLock::from).unwrap_or_default(),
-            is_witness: config.node.is_witness(),
-            redis: redis.map(OnceLock::from).unwrap_or_default(),
+            replica: node.replica.clone(),
+            database: node.database.clone(),
+            databases: node.databases.clone(),
+            shared_files: SharedFiles::new(settings, node),
+            mirror: node.mirror.clone(),
+            records: node.records.clone(),
+            directories: node.directories.clone(),
+            settings: node.reloader.loaded(),
+            continuous,
+            redis: node.redis.clone(),
+            is_witness: settings.node.is_witness(),
             history: watch::Sender::default(),
-        })
-    }
-
-    /// Adds the replicated directories to the backups.
-    pub fn include(&self, directories: Directories) {
-        self.directories.get_or_init(|| directories);
-    }
-
-    /// Adds this node's settings and secrets to the backups, if those are encrypted.
-    pub fn include_settings(&self, settings: watch::Receiver<Loaded>) {
-        self.settings.get_or_init(|| settings);
-    }
-
-    /// Adds Redis to the backups, if the node has it.
-    pub fn include_redis(&self, redis: RedisNode) {
-        self.redis.get_or_init(|| redis);
-    }
-
-    /// Adds the continuous backup to the reports and the findings.
-    pub fn report_on(&self, continuous: Arc<Continuous>) {
-        self.continuous.get_or_init(|| continuous);
+        }))
     }
 
     /// The files and the outcome as of the latest attempt.
@@ -292,47 +175,39 @@ impl Backups {
         report.last_failure = history.last_failure.clone();
         report.error = history.error.clone();
         report.files.clone_from(&history.files);
-        report.restorable = self.continuous.get().map(|it| it.restorable());
+        report.restorable = self.continuous.as_ref().map(|it| it.restorable());
         report
     }
 
-    /// Takes backups for as long as the agent runs.
-    pub async fn run(self: Arc<Self>, cluster: Cluster) {
-        let Some(place) = &self.place else {
-            return self.follow_schedule(&cluster).await;
-        };
-        tokio::select! {
-            () = self.follow_schedule(&cluster) => {}
-            never = place.observe() => match never {},
-            () = self.keep_settings(place, &cluster) => {}
-            never = self.keep_mirror(place, &cluster) => match never {},
-        }
-    }
-
-    /// Like [`Self::run`], with the continuous backup.
-    pub(crate) async fn run_all(self: Arc<Self>, cluster: Cluster) {
-        match self.continuous.get().cloned() {
-            Some(continuous) => {
-                tokio::join!(self.run(cluster), continuous.run());
+    /// Takes the scheduled backups and runs the continuous one, for as long as the agent runs.
+    pub(crate) async fn run(self: Arc<Self>, cluster: Cluster) {
+        let scheduled = async {
+            tokio::select! {
+                () = self.follow_schedule(&cluster) => {}
+                never = self.place.observe() => match never {},
+                () = self.keep_settings(&self.place, &cluster) => {}
+                never = self.keep_mirror(&self.place, &cluster) => match never {},
             }
-            None => self.run(cluster).await,
+        };
+        match self.continuous.clone() {
+            Some(continuous) => {
+                tokio::join!(scheduled, continuous.run());
+            }
+            None => scheduled.await,
         }
     }
 
     pub(crate) fn continuous(&self) -> Option<&Arc<Continuous>> {
-        self.continuous.get()
+        self.continuous.as_ref()
     }
 
-    pub(crate) fn place(&self) -> Option<&Arc<Place>> {
-        self.place.as_ref()
+    pub(crate) fn place(&self) -> &Arc<Place> {
+        &self.place
     }
 
     /// Stores the settings and the shared files when they change. With a continuous backup, the writer does that.
     async fn keep_settings(&self, place: &Place, cluster: &Cluster) {
-        let Some(settings) = self
-            .secret_settings()
-            .filter(|_| self.continuous.get().is_none())
-        else {
+        let Some(settings) = self.secret_settings().filter(|_| self.continuous.is_none()) else {
             return pending().await;
         };
         // The first backup has them, and prepares the place.
@@ -342,14 +217,11 @@ impl Backups {
         let series = Series::Node(&self.about.node);
         // The backups report the same causes.
         let report = |error: Option<String>| debug!(error, "attempted to store the settings");
-        let files = async {
-            let report =
-                |error: Option<String>| debug!(error, "attempted to store the shared files");
-            match &self.shared_files {
-                Some(files) => files.keep(place, series, report).await,
-                None => pending().await,
-            }
-        };
+        let files = self
+            .shared_files
+            .keep(place, series, |error: Option<String>| {
+                debug!(error, "attempted to store the shared files");
+            });
         tokio::select! {
             never = settings::keep(place, series, settings.clone(), report) => match never {},
             never = files => match never {},
@@ -380,18 +252,18 @@ impl Backups {
 
     /// The mirror, if this node stores it. With a continuous backup, the writer does that.
     fn own_mirror(&self) -> Option<&Arc<dyn crate::mirror::Keeper>> {
-        let is_own = self.secret_settings().is_some() && self.continuous.get().is_none();
+        let is_own = self.secret_settings().is_some() && self.continuous.is_none();
         self.mirror.as_ref().filter(|_| is_own)
     }
 
     /// The settings hold secrets, so they are stored only encrypted.
     fn secret_settings(&self) -> Option<&watch::Receiver<Loaded>> {
         let is_allowed = self.config.key_file.is_some() && !self.is_witness;
-        self.settings.get().filter(|_| is_allowed)
+        is_allowed.then_some(&self.settings)
     }
 
     async fn follow_schedule(self: &Arc<Self>, cluster: &Cluster) {
-        let mut changes = self.place.as_ref().map(|place| place.changes());
+        let mut changes = self.place.changes();
         let mut key = self.key().await;
         let interval = self.config.interval;
         let mut delay = Duration::ZERO;
@@ -453,7 +325,7 @@ impl Backups {
     }
 
     async fn key(&self) -> Option<blake3::Hash> {
-        self.place.as_ref()?.access.secrets().await.key
+        self.place.access.secrets().await.key
     }
 
     pub(crate) fn is_offsite(&self) -> bool {
@@ -490,9 +362,7 @@ impl Backups {
         let prepared = Arc::clone(local);
         let preparing = spawn_blocking(move || prepared.prepare_directory());
         preparing.await.map_err(io::Error::from)??;
-        if let Some(place) = &self.place {
-            place.add_members(&place.enter().await?).await?;
-        }
+        self.place.add_members(&self.place.enter().await?).await?;
         self.await_mirror().await;
         let (rows, position) = self.rows().await?;
         let this = Arc::clone(self);
@@ -507,7 +377,7 @@ impl Backups {
     }
 
     async fn snapshot(&self) -> Snapshot {
-        Some(self.redis.get()?.store()?.snapshot().await)
+        Some(self.redis.store()?.snapshot().await)
     }
 
     /// The database's backup, and the history to which it belongs.
@@ -522,15 +392,13 @@ impl Backups {
     /// Opens the parts of a backup. This blocks.
     fn contents(&self, rows: Option<basic_sql::Backup>, redis: Snapshot) -> io::Result<Contents> {
         let documents = (self.replica.backup(self.about.clone())).map_err(io::Error::other)?;
-        let files = self.directories.get().map(Directories::archive);
+        let files = self.directories.as_ref().map(Directories::archive);
         let mut contents =
             Contents::new(documents, rows, files.transpose()?, self.is_witness).with_redis(redis);
         if let Some(loaded) = self.secret_settings().map(|it| it.borrow().clone()) {
             contents.add_settings(&loaded);
         }
-        if let Some(records) = &self.records {
-            contents.name_unreplicated(records);
-        }
+        contents.name_unreplicated(&self.records);
         Ok(contents)
     }
 }
@@ -541,12 +409,8 @@ pub(crate) async fn wait_active(cluster: &Cluster) {
     }
 }
 
-async fn changed(changes: &mut Option<watch::Receiver<()>>) {
-    let has_changed = match changes {
-        Some(changes) => changes.changed().await.is_ok(),
-        None => false,
-    };
-    if !has_changed {
+async fn changed(changes: &mut watch::Receiver<()>) {
+    if changes.changed().await.is_err() {
         pending::<()>().await;
     }
 }
@@ -562,10 +426,9 @@ impl fmt::Display for Destination {
 
 impl Monitored for Backups {
     fn findings(&self) -> Vec<Finding> {
-        let place = self.place.as_ref();
-        let of_place = place.and_then(|place| place.finding());
+        let of_place = self.place.finding();
         let of_place = of_place.map(|finding| finding.about(&self.about.node));
-        if place.is_some_and(|place| place.is_refused()) {
+        if self.place.is_refused() {
             return Vec::from_iter(of_place);
         }
         let history = self.history.borrow();
@@ -587,15 +450,11 @@ impl Monitored for Backups {
                 .cause(error)
                 .next("allow deleting in the storage, or delete the backup that is corrupt from its folder backups/")
         });
-        let continuous = self
-            .continuous
-            .get()
-            .into_iter()
-            .flat_map(|it| it.findings());
-        let key = self.config.key_file.as_ref().zip(self.records.as_ref());
+        let continuous = self.continuous.iter().flat_map(|it| it.findings());
+        let key = self.config.key_file.as_ref();
         let unsaved = key
             .filter(|_| !history.files.is_empty())
-            .and_then(|(file, records)| generated_key::finding(file, records));
+            .and_then(|file| generated_key::finding(file, &self.records));
         failed
             .chain(unsaved.map(|finding| finding.about(&self.about.node)))
             .chain(incomplete)

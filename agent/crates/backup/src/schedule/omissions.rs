@@ -21,11 +21,8 @@ impl Backups {
                     .next(next),
             );
         }
-        let dismissed = self
-            .settings
-            .get()
-            .map(|it| it.borrow().config.dismiss.clone());
-        let lost = lost(newest, &dismissed.unwrap_or_default());
+        let dismissed = self.settings.borrow().config.dismiss.clone();
+        let lost = lost(newest, &dismissed);
         let entry = &lost.first()?.what;
         let next =
             format!("remove the cause. If that is not needed, add {entry:?} to [app] dismiss");

@@ -91,7 +91,7 @@ impl Backups {
         }
         let is_storing_files = || {
             self.continuous
-                .get()
+                .as_ref()
                 .is_some_and(|it| it.is_storing_files())
         };
         if catalog.backups.is_empty() && is_storing_files() {

@@ -51,6 +51,8 @@ pub struct Delivery {
     pub probe: Box<dyn Fn() -> ProbeConfig + Send + Sync>,
     /// How long other nodes take to learn that this one is draining.
     pub drain_delay: Duration,
+    /// The restart that is part of the reload, if the file has one.
+    pub restart: Option<Restart>,
 }
 
 /// Restarts the app and its services, for a file with `restart = true`.
@@ -81,20 +83,6 @@ pub enum RestartFailure {
     Erring(String),
 }
 
-/// A delivery with what its released type cannot hold.
-struct Courier {
-    delivery: Delivery,
-    restart: Option<Restart>,
-}
-
-impl std::ops::Deref for Courier {
-    type Target = Delivery;
-
-    fn deref(&self) -> &Delivery {
-        &self.delivery
-    }
-}
-
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error("cannot write {0}: {1}")]
@@ -114,21 +102,6 @@ enum Failure {
 impl Delivery {
     /// Registers the listener at once, so that activation waits for it, and returns the task.
     pub fn start(self) -> impl Future<Output = ()> {
-        self.start_with(None)
-    }
-
-    /// Like [`Delivery::start`], with a restart as part of the reload.
-    pub fn start_with(self, restart: Option<Restart>) -> impl Future<Output = ()> {
-        Courier {
-            delivery: self,
-            restart,
-        }
-        .start()
-    }
-}
-
-impl Courier {
-    fn start(self) -> impl Future<Output = ()> {
         let path = self.settings.path.clone();
         self.files.0.delivered.insert(self.id.clone(), path);
         let name = self.settings.path.to_string_lossy();
@@ -296,7 +269,7 @@ impl Courier {
             id,
             settings,
             ..
-        } = &self.delivery;
+        } = self;
         // The writer may change during the wait.
         let turn = || self.restart.as_ref().map(|restart| (restart.turn)());
         let waiting = async {
@@ -388,7 +361,7 @@ impl Courier {
         }
         info!(file = %self.id, version = released.version, "applied a shared file");
         let history = self.files.load(&self.id);
-        let was_delivered = self.marker().is_some_and(|marker| marker.exists());
+        let was_delivered = self.marker().exists();
         match history {
             Ok(history) if !history.may_need_original() => {
                 self.on_disk(Swap::discard_original).await?;
@@ -405,9 +378,7 @@ impl Courier {
     async fn keep_edit(&self) -> Result<(), Failure> {
         let files = self.files.clone();
         let id = self.id.clone();
-        let Some(marker) = self.marker() else {
-            return Ok(());
-        };
+        let marker = self.marker();
         // A file that cannot be compared with the versions is saved.
         let history = files.load(&id).ok();
         let is_known = move |content: &[u8]| {
@@ -423,15 +394,13 @@ impl Courier {
     }
 
     /// This file exists while the app's file is a delivered one, and not the host's own.
-    fn marker(&self) -> Option<PathBuf> {
-        let directory = self.files.0.markers.get()?;
-        Some(directory.join(self.id.to_string().replace('/', "%")))
+    fn marker(&self) -> PathBuf {
+        let name = self.id.to_string().replace('/', "%");
+        self.files.0.markers.join(name)
     }
 
     async fn set_delivered(&self, is_delivered: bool) {
-        let Some(marker) = self.marker() else {
-            return;
-        };
+        let marker = self.marker();
         let marking = self.on_disk(move |_| match (marker.exists(), is_delivered) {
             (true, false) => std::fs::remove_file(marker),
             (false, true) => {
@@ -526,7 +495,7 @@ impl Courier {
             self.files
                 .0
                 .signal_app
-                .get()
+                .as_ref()
                 .ok_or("signal needs pid_file, unless the agent launches the app")?(
                 number
             )?;

@@ -19,8 +19,8 @@ mod restore;
 mod swap;
 mod syntax;
 
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
@@ -55,6 +55,26 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 type Veto = dyn Fn(&[u8]) -> Result<(), String> + Send + Sync;
 type SignalApp = dyn Fn(Signal) -> io::Result<()> + Send + Sync;
 
+/// What the shared files are built from.
+pub struct Parts {
+    /// The membership.
+    pub cluster: Cluster,
+    /// The document store.
+    pub replica: Handle,
+    /// The records, which hold the versions.
+    pub records: Records,
+    /// The calls between agents.
+    pub rpc: Rpc,
+    /// The keys that encrypt secret files.
+    pub keys: Keys,
+    /// Records each change.
+    pub audit: AuditLog,
+    /// The deliveries note there which files are theirs, so that they can save a local edit which they overwrite.
+    pub data_dir: PathBuf,
+    /// Signals an app that has no pid file. `None` unless the agent launches the app.
+    pub signal_app: Option<Box<SignalApp>>,
+}
+
 /// The shared files. Clones share them.
 #[derive(Clone)]
 pub struct Files(Arc<Shared>);
@@ -88,10 +108,9 @@ struct Shared {
     /// The version that each of them got last, unless another is being delivered.
     applied: DashMap<FileId, Arc<Released>>,
     /// The directory in which it notes that it has done so.
-    markers: OnceLock<PathBuf>,
+    markers: PathBuf,
     vetoes: DashMap<FileId, Box<Veto>>,
-    /// The released [`Files::signal_app_with`] sets it late.
-    signal_app: OnceLock<Box<SignalApp>>,
+    signal_app: Option<Box<SignalApp>>,
     counters: monitor::Counters,
 }
 
@@ -105,34 +124,14 @@ enum Phase {
 
 impl Files {
     /// Opens the files. The caller spawns [`Files::track`] and [`Files::guard`].
-    pub fn new(
-        cluster: Cluster,
-        replica: Handle,
-        records: Records,
-        rpc: &Rpc,
-        keys: Keys,
-        audit: AuditLog,
-    ) -> Self {
-        Self::with_app(cluster, replica, records, rpc, keys, audit, None)
-    }
-
-    /// Like [`Files::new`]. `signal_app` signals an app that has no pid file.
-    pub fn with_app(
-        cluster: Cluster,
-        replica: Handle,
-        records: Records,
-        rpc: &Rpc,
-        keys: Keys,
-        audit: AuditLog,
-        signal_app: Option<Box<SignalApp>>,
-    ) -> Self {
+    pub fn new(parts: Parts) -> Self {
         let files = Self(Arc::new(Shared {
-            cluster,
-            replica,
-            records,
-            rpc: rpc.clone(),
-            keys,
-            audit,
+            cluster: parts.cluster,
+            replica: parts.replica,
+            records: parts.records,
+            rpc: parts.rpc,
+            keys: parts.keys,
+            audit: parts.audit,
             phase: watch::Sender::new(Phase::CatchingUp),
             topics: DashMap::new(),
             notable: DashMap::new(),
@@ -145,9 +144,9 @@ impl Files {
             edited: DashSet::new(),
             edit_found: Notify::new(),
             applied: DashMap::new(),
-            markers: OnceLock::new(),
+            markers: parts.data_dir.join("delivered"),
             vetoes: DashMap::new(),
-            signal_app: signal_app.map(OnceLock::from).unwrap_or_default(),
+            signal_app: parts.signal_app,
             counters: monitor::Counters::default(),
         }));
         files.serve(follow::LISTENERS, Self::local_listeners);
@@ -162,16 +161,6 @@ impl Files {
         check: impl Fn(&[u8]) -> Result<(), String> + Send + Sync + 'static,
     ) {
         self.0.vetoes.insert(id, Box::new(check));
-    }
-
-    /// Sets how to signal an app that has no pid file. Only the first call counts.
-    pub fn signal_app_with(&self, send: impl Fn(Signal) -> io::Result<()> + Send + Sync + 'static) {
-        self.0.signal_app.get_or_init(|| Box::new(send));
-    }
-
-    /// Lets deliveries keep a local edit that they overwrite. They note in the data directory which files are theirs.
-    pub fn keep_local_edits(&self, data_dir: &Path) {
-        self.0.markers.get_or_init(|| data_dir.join("delivered"));
     }
 
     /// The paths to which this node delivers a file that has a released or a gray version.

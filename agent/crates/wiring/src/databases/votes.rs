@@ -75,7 +75,7 @@ impl Votes {
             incoming,
             is_witness: server.is_none(),
             disks: server.map_or_else(|| vec![directory.clone()], voting::disks),
-            records: Some(self.records.clone()),
+            records: self.records.clone(),
         };
         let (voter, voting) = ballot.open(&self.cluster, &self.rpc)?;
         self.ballots.insert(name.to_owned(), sender);

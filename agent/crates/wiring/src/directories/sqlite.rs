@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::Config;
-use basic_directories::{Directories, SqliteAccess};
+use basic_directories::SqliteAccess;
 use basic_primary::Primary;
 
 struct SqliteFiles {
@@ -16,11 +16,6 @@ struct SqliteFiles {
 }
 
 /// `pages` replicates the files, if anything does.
-pub fn connect(config: &Config, directories: &Directories, pages: Option<Primary>) {
-    directories.set_sqlite_access(access(config, pages));
-}
-
-/// What [`connect`] installs.
 pub fn access(config: &Config, pages: Option<Primary>) -> Box<dyn SqliteAccess> {
     let directory = config.node.data_dir.join("database");
     Box::new(SqliteFiles { directory, pages })

@@ -138,8 +138,8 @@ fn a_node_in_the_same_zone_is_near() {
 #[test]
 fn while_run_on_is_being_changed_no_request_is_balanced_to_a_standby() {
     let mut other = member(MemberState::Active, AnnouncedState::Active);
-    assert!(!runs_no_app(&other, Some(RunOn::All)));
+    assert!(!runs_no_app(&other, RunOn::All));
     Arc::make_mut(&mut other.metadata).app.hold = Some(Hold::Start);
-    assert!(runs_no_app(&other, Some(RunOn::All)));
-    assert!(!runs_no_app(&other, Some(RunOn::Writer)));
+    assert!(runs_no_app(&other, RunOn::All));
+    assert!(!runs_no_app(&other, RunOn::Writer));
 }

@@ -16,8 +16,8 @@ use std::io;
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use basic_balancer::{Claim, Connecting, ResourceBudget, Stream, Target};
@@ -69,7 +69,7 @@ pub struct Relay {
     resources: Arc<ResourceBudget>,
     stopping: watch::Receiver<bool>,
     threads_max: Option<NonZeroUsize>,
-    holds: Arc<OnceLock<Arc<Holds>>>,
+    holds: Option<Arc<Holds>>,
     ports: Option<LocalPorts>,
     port_permits: Arc<Semaphore>,
     is_passthrough: bool,
@@ -86,7 +86,7 @@ impl Relay {
             resources: Arc::default(),
             stopping,
             threads_max: None,
-            holds: Arc::default(),
+            holds: None,
             ports: None,
             port_permits: Arc::new(Semaphore::new(PORT_CONNECTIONS_MAX.into())),
             is_passthrough: false,
@@ -110,7 +110,7 @@ impl Relay {
     /// With `holds`, streams tell the proxies which responses they may release.
     #[must_use]
     pub fn with_holds(mut self, holds: Option<Arc<Holds>>) -> Self {
-        self.holds = Arc::new(holds.map(OnceLock::from).unwrap_or_default());
+        self.holds = holds;
         self
     }
 
@@ -126,11 +126,6 @@ impl Relay {
     pub fn with_passthrough(mut self, is_passthrough: bool) -> Self {
         self.is_passthrough = is_passthrough;
         self
-    }
-
-    /// Once this is set, new streams tell the proxies which responses they may release.
-    pub fn holds(&self) -> Arc<OnceLock<Arc<Holds>>> {
-        self.holds.clone()
     }
 
     /// Serves the peers that ask for the app.
@@ -244,7 +239,10 @@ impl Relay {
         if let Some(port) = port {
             response.headers_mut().insert(PORT, port);
         }
-        let holds = (self.holds.get()).filter(|_| request.headers().contains_key(MARKS));
+        let holds = self
+            .holds
+            .as_ref()
+            .filter(|_| request.headers().contains_key(MARKS));
         let marker = holds.map(|holds| Marker::new(holds.clone()));
         if marker.is_some() {
             response.headers_mut().insert(MARKS, HeaderValue::from(1));

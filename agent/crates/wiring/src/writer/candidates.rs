@@ -21,14 +21,7 @@ pub(crate) fn duty(settings: &Settings) -> Duty {
 impl Writer {
     /// The conditions of each node that has data, with those of its store in `status`, and its rank as the writer.
     pub fn candidates(&self, status: &DatabaseStatus) -> Vec<NodeCandidacy> {
-        let Some(conditions) = &self.conditions else {
-            let nodes = status.report.nodes.iter();
-            return nodes
-                .map(|report| {
-                    NodeCandidacy::new(&report.node, Vec::from_iter(of_store(report)), self.duty)
-                })
-                .collect();
-        };
+        let conditions = &self.conditions;
         let mut candidates = Vec::new();
         for member in conditions.cluster().members().iter() {
             let report = status
