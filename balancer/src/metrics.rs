@@ -5,7 +5,6 @@
 //! "now".
 
 use std::fmt;
-use std::panic::RefUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -264,9 +263,6 @@ pub struct EndpointCounters {
     /// The message of its latest failure.
     last_error: Mutex<Option<String>>,
 }
-
-// Part of the public API, and not derived through parking_lot's locks.
-impl RefUnwindSafe for EndpointCounters {}
 
 impl EndpointCounters {
     /// The message of its latest failure, if any.

@@ -183,39 +183,6 @@ impl Probe {
         let task = tokio::spawn(probe(settings, results, publisher));
         ProbeHandle { health, task }
     }
-
-    /// Like [`Probe::following`], for an app that is meant to run only at times. It counts as
-    /// healthy unless `is_due` holds, and from then on until its checks fail. A failure is kept
-    /// for a while after its time, so that it is reported and other nodes are tried first.
-    pub fn following_while(
-        settings: watch::Receiver<ProbeConfig>,
-        mut is_due: watch::Receiver<bool>,
-    ) -> ProbeHandle {
-        const FAILURE_MEMORY: Duration = Duration::from_secs(600);
-        let (publisher, health) = watch::channel(CheckResults::healthy().health(SystemTime::now()));
-        let task = tokio::spawn(async move {
-            while is_due.wait_for(|is_due| *is_due).await.is_ok() {
-                tokio::select! {
-                () = probe(settings.clone(), CheckResults::healthy(), publisher.clone()) => {}
-                () = async { drop(is_due.wait_for(|is_due| !is_due).await) } => {} }
-                if !publisher.borrow().is_healthy() {
-                    let _ = timeout(FAILURE_MEMORY, async {
-                        is_due.wait_for(|is_due| *is_due).await.is_ok()
-                    })
-                    .await;
-                }
-                publisher.send_replace(CheckResults::healthy().health(SystemTime::now()));
-            }
-        });
-        ProbeHandle { health, task }
-    }
-
-    /// A probe that never checks, for a node without an app.
-    pub fn idle() -> ProbeHandle {
-        let (publisher, health) = watch::channel(CheckResults::new(1, 1).health(SystemTime::now()));
-        let task = tokio::spawn(async move { publisher.closed().await });
-        ProbeHandle { health, task }
-    }
 }
 
 /// A running probe. It stops when this is dropped.

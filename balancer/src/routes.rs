@@ -10,7 +10,6 @@
 
 use std::cmp::Reverse;
 use std::fmt;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -168,10 +167,6 @@ pub struct SpreadRule {
 /// The rules of a proxy. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Routes(Arc<Shared>);
-
-// Part of the public API, and not derived through parking_lot's locks.
-impl UnwindSafe for Routes {}
-impl RefUnwindSafe for Routes {}
 
 #[derive(Debug, Default)]
 struct Shared {

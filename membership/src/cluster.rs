@@ -8,7 +8,6 @@
 use std::fmt;
 use std::io;
 use std::net::UdpSocket;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::thread;
 
@@ -46,10 +45,6 @@ pub struct Cluster {
     commands: mpsc::Sender<Command>,
     ended: watch::Receiver<()>,
 }
-
-// Part of the public API, and not derived through parking_lot's locks.
-impl UnwindSafe for Cluster {}
-impl RefUnwindSafe for Cluster {}
 
 impl Cluster {
     /// Starts gossip on the already bound `socket` and announces `metadata`. Returns once this node

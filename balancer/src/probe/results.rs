@@ -36,13 +36,6 @@ impl CheckResults {
         }
     }
 
-    pub(super) fn healthy() -> Self {
-        Self {
-            state: AppState::Healthy,
-            ..Self::new(1, 1)
-        }
-    }
-
     pub(super) fn set_thresholds(&mut self, healthy: u32, unhealthy: u32) {
         self.healthy_threshold = healthy.max(1);
         self.unhealthy_threshold = unhealthy.max(1);

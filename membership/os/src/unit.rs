@@ -87,11 +87,6 @@ impl Unit {
         Ok(query(&self.name, "MainPID").await?.parse().unwrap_or(0))
     }
 
-    /// Whether it runs or is about to, as between the two halves of a restart.
-    pub async fn is_active(&self) -> io::Result<bool> {
-        Ok(!has_ended(&self.state().await?))
-    }
-
     /// Its `ActiveState`, and its job if it has one.
     async fn state(&self) -> io::Result<String> {
         query(&self.name, "ActiveState,Job").await

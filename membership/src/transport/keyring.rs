@@ -9,7 +9,6 @@
 //! never printed.
 
 use std::fmt;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -120,10 +119,6 @@ pub enum KeyringError {
 pub struct Keyring {
     shared: Arc<Shared>,
 }
-
-// Part of the public API, and not derived through parking_lot's locks.
-impl UnwindSafe for Keyring {}
-impl RefUnwindSafe for Keyring {}
 
 struct Shared {
     keys: RwLock<Keys>,

@@ -57,11 +57,6 @@ impl Reader {
         self.opener.position()
     }
 
-    /// The totals of the frames read so far.
-    pub fn counted(&self) -> &Totals {
-        &self.counted
-    }
-
     /// The next frame and its content, or `None` if more input is needed or the backup has ended.
     ///
     /// # Errors

@@ -216,27 +216,6 @@ impl VersionVector {
         self.origins.entry(origin).or_default().insert(range);
     }
 
-    /// Forgets the writes of one origin after `last`.
-    pub fn truncate(&mut self, origin: Origin, last: Seq) {
-        if let Some(set) = self.origins.get_mut(&origin) {
-            set.truncate(last);
-            if set.highest() == 0 {
-                self.origins.remove(&origin);
-            }
-        }
-    }
-
-    /// Removes one write.
-    pub fn remove(&mut self, dot: Dot) {
-        let Some(set) = self.origins.get_mut(&dot.origin) else {
-            return;
-        };
-        set.remove(dot.seq);
-        if set.highest() == 0 {
-            self.origins.remove(&dot.origin);
-        }
-    }
-
     /// Whether the vector contains no writes.
     pub fn is_empty(&self) -> bool {
         self.origins.is_empty()

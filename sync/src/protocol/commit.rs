@@ -5,7 +5,7 @@
 //! between the two. [`commit`] combines both phases. If the store fails, the replica rolls back to
 //! the stored state.
 
-use super::{Input, Now, Output, Replica, RequestId};
+use super::{Input, Now, Output, Replica};
 use crate::storage::{Storage, StoreError};
 
 /// Handles `inputs` in one transaction, makes it durable and returns the outputs.
@@ -106,17 +106,6 @@ pub fn serve(replica: &mut Replica, storage: &dyn Storage) -> Result<Vec<Output>
     read.map(|()| served.into_iter().collect())
 }
 
-/// The ids of the write requests in `inputs`, which need an error response if [`commit`] fails.
-pub fn write_requests(inputs: &[Input]) -> Vec<RequestId> {
-    let id = |input: &Input| match input {
-        Input::Write(request) => Some(request.id),
-        Input::TakeIn(part) => Some(part.id),
-        Input::Decide(decision) => Some(decision.id),
-        _ => None,
-    };
-    inputs.iter().filter_map(id).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -124,7 +113,9 @@ mod tests {
     use super::*;
     use crate::model::document::Action;
     use crate::model::{Collection, Key, PeerId, ReplicaId, Timestamp};
-    use crate::protocol::{AckTarget, Config, Message, Operation, SnapshotChunk, WriteRequest};
+    use crate::protocol::{
+        AckTarget, Config, Message, Operation, RequestId, SnapshotChunk, WriteRequest,
+    };
     use crate::storage::{JournaledStorage, RosterLine};
 
     /// Staged writes can still be lost here, so no other replica may claim them.

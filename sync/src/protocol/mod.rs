@@ -58,7 +58,7 @@ mod window;
 mod write_times;
 
 pub use bootstrap::SnapshotChunk;
-pub use commit::{commit, finish, serve, stage, write_requests};
+pub use commit::{commit, finish, serve, stage};
 pub use config::{Config, Policies, Policy};
 pub use counters::Counters;
 pub use input::{
@@ -68,7 +68,6 @@ pub use input::{
 pub use message::{Message, PullChunk};
 pub use overlay::Mesh;
 pub use peers::{PeerStatus, Progress, Status};
-pub use repair::mend_requests;
 pub use replica::Replica;
 pub use replica_status::{ROSTER_MAX, Standing, Trust};
 pub use tree::{Census, Counted, Have, TreeMessage};

@@ -11,7 +11,7 @@
 
 use std::ops::ControlFlow;
 
-use super::{Input, Now, Output, Replica, RequestId};
+use super::{Now, Output, Replica, RequestId};
 use crate::model::document::Document;
 use crate::model::{Dot, Key};
 use crate::storage::records::EntryRecord;
@@ -216,13 +216,4 @@ impl Replica {
         }
         Ok(Mended::WasWrong)
     }
-}
-
-/// The ids of the repair requests in `inputs`, which need an error response if the commit fails.
-pub fn mend_requests(inputs: &[Input]) -> Vec<RequestId> {
-    let id = |input: &Input| match input {
-        Input::Mend(id, _) => Some(*id),
-        _ => None,
-    };
-    inputs.iter().filter_map(id).collect()
 }

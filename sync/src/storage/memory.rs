@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -17,10 +16,6 @@ type Tables = BTreeMap<Place, Vec<u8>>;
 pub struct MemoryStorage {
     tables: Arc<RwLock<Tables>>,
 }
-
-// Part of the public API, and not derived through parking_lot's locks.
-impl UnwindSafe for MemoryStorage {}
-impl RefUnwindSafe for MemoryStorage {}
 
 impl MemoryStorage {
     /// An independent copy of the present contents, as a backup would be.

@@ -10,7 +10,7 @@
 use std::fs;
 use std::io;
 use std::ops::{Bound, ControlFlow, Deref, DerefMut};
-use std::panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -66,10 +66,6 @@ pub struct RedbStorage {
     bootstrapping: Arc<AtomicBool>,
     corrupt: Corrupt,
 }
-
-// Part of the public API, and not derived through parking_lot's locks.
-impl UnwindSafe for RedbStorage {}
-impl RefUnwindSafe for RedbStorage {}
 
 impl RedbStorage {
     /// Opens the store in a data directory, or creates it in one that never had

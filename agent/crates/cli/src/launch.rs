@@ -72,7 +72,7 @@ impl Reap {
         }
         exit_with(
             program,
-            reaper::run_with(program, arguments, limit, self.interrupt, self.leased),
+            reaper::run(program, arguments, limit, self.interrupt, self.leased),
         )
     }
 }

@@ -50,7 +50,7 @@ pub struct Summary {
     pub ports: Vec<Port>,
 }
 
-/// A container in a list, with its name and its networks. [`Summary`] is released, and cannot gain fields.
+/// A container in a list, with its name and its networks.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Listed {
@@ -160,11 +160,6 @@ impl Engine {
     }
 
     /// The running containers of all projects.
-    pub async fn running(&self) -> io::Result<Vec<Summary>> {
-        self.get("/containers/json").await
-    }
-
-    /// Like [`Engine::running`], with their names and networks.
     pub async fn list_running(&self) -> io::Result<Vec<Listed>> {
         self.get("/containers/json").await
     }

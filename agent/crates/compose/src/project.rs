@@ -86,10 +86,6 @@ impl PublishedPort {
     pub fn is_tcp(&self) -> bool {
         matches!(&*self.protocol, "" | "tcp")
     }
-
-    pub fn is_on_all_addresses(&self) -> bool {
-        matches!(&*self.host_ip, "" | "0.0.0.0" | "::")
-    }
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -74,10 +74,6 @@ pub struct ClockGuard {
     ahead: Arc<Mutex<Option<OwnClockAhead>>>,
 }
 
-// These are part of the public API, and parking_lot's mutex does not provide them.
-impl std::panic::UnwindSafe for ClockGuard {}
-impl std::panic::RefUnwindSafe for ClockGuard {}
-
 impl ClockGuard {
     /// The clock offset, if writes are being refused because of it.
     pub fn ahead(&self) -> Option<OwnClockAhead> {

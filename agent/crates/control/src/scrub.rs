@@ -41,10 +41,6 @@ pub struct Scrubbed {
     pub differing: u64,
 }
 
-// These are part of the public API, and parking_lot's mutex does not provide them.
-impl std::panic::UnwindSafe for Scrub {}
-impl std::panic::RefUnwindSafe for Scrub {}
-
 impl Scrub {
     /// The last comparison; `None` if another node runs them or none has run yet.
     pub fn last(&self) -> Option<Scrubbed> {

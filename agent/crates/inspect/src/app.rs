@@ -106,16 +106,11 @@ impl Hidden {
 
 impl App {
     /// The processes of `unit`, or else the one that listens at `url`, or the service to which a web server there
-    /// passes requests.
+    /// passes requests with this `Host` header.
     ///
     /// # Errors
     /// Why there is nothing to inspect.
-    pub fn find(url: &AppUrl, unit: Option<&str>) -> Result<Self, Hidden> {
-        Self::find_for(url, unit, None)
-    }
-
-    /// Like [`App::find`], for requests with this `Host` header.
-    pub fn find_for(url: &AppUrl, unit: Option<&str>, host: Option<&str>) -> Result<Self, Hidden> {
+    pub fn find(url: &AppUrl, unit: Option<&str>, host: Option<&str>) -> Result<Self, Hidden> {
         let all = Process::all();
         let in_unit = unit
             .map(|unit| oldest_in(unit, &all).ok_or(Hidden::NotRunning))

@@ -69,10 +69,6 @@ pub struct Inspector {
     code_due: Instant,
 }
 
-// The released type has these traits, which the engine's client and the inventory's lock lack.
-impl std::panic::RefUnwindSafe for Inspector {}
-impl std::panic::UnwindSafe for Inspector {}
-
 #[derive(Debug)]
 struct Known {
     app: App,
@@ -557,7 +553,7 @@ impl Inspector {
         let unit = self.settings.process.unit.as_deref();
         let probe = self.settings.app.probe_options();
         let host = probe.headers.get(HOST).and_then(|it| it.to_str().ok());
-        let app = App::find_for(&self.settings.app.url, unit, host)?;
+        let app = App::find(&self.settings.app.url, unit, host)?;
         // A standby's agent listens at the app's port itself, if that is forwarded.
         if app.main.pid == std::process::id() && !self.settings.ports.is_empty() {
             return Err(Hidden::NotRunning);

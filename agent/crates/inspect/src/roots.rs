@@ -1,7 +1,6 @@
 //! The directories in which an app may keep files.
 
 use std::collections::BTreeSet;
-use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 
 use basic_agent_host::facts::{Unknown, observe};
@@ -82,11 +81,6 @@ impl Account {
     }
 
     /// Whether a file is its own, or writable for its group.
-    pub fn may_own(&self, file: &Metadata) -> bool {
-        self.may_own_file(&file.into())
-    }
-
-    /// Like [`Account::may_own`], for a fact.
     pub fn may_own_file(&self, file: &Stat) -> bool {
         file.user == self.user || file.group == self.group && file.mode & 0o020 != 0
     }

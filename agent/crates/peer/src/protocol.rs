@@ -55,13 +55,6 @@ impl Protocol {
             Protocol::App | Protocol::Control => Duration::from_secs(5),
         }
     }
-
-    /// The protocol with this ALPN name.
-    pub fn from_alpn(name: &[u8]) -> Option<Protocol> {
-        Protocol::ALL
-            .into_iter()
-            .find(|protocol| protocol.alpn().as_bytes() == name)
-    }
 }
 
 impl fmt::Display for Protocol {
@@ -72,17 +65,13 @@ impl fmt::Display for Protocol {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
-    fn every_protocol_is_found_by_its_own_name_only() {
-        for protocol in Protocol::ALL {
-            assert_eq!(
-                Protocol::from_alpn(protocol.alpn().as_bytes()),
-                Some(protocol)
-            );
-        }
-        assert_eq!(Protocol::from_alpn(b"basic-sync/2"), None);
-        assert_eq!(Protocol::from_alpn(b""), None);
+    fn every_protocol_has_its_own_name() {
+        let names = BTreeSet::from(Protocol::ALL.map(Protocol::alpn));
+        assert_eq!(names.len(), Protocol::ALL.len());
     }
 }

@@ -34,12 +34,9 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The other end of [`super::Process`]. Returns the command's exit code.
-pub async fn run(program: &str, arguments: &[String], stop_timeout: Duration) -> io::Result<i32> {
-    run_with(program, arguments, stop_timeout, false, false).await
-}
-
-/// Like [`run`]. With `interrupt` the command is stopped with SIGINT, and if `is_leased` it is killed once its lease ends.
-pub async fn run_with(
+///
+/// With `interrupt` the command is stopped with SIGINT, and if `is_leased` it is killed once its lease ends.
+pub async fn run(
     program: &str,
     arguments: &[String],
     stop_timeout: Duration,
@@ -84,7 +81,7 @@ pub async fn run_with(
     Ok(code)
 }
 
-/// Like [`run_with`], for a systemd service.
+/// Like [`run`], for a systemd service.
 pub async fn run_unit(name: &str, stop_timeout: Duration, is_leased: bool) -> io::Result<i32> {
     run_managed(name, Unit::find(name), stop_timeout, is_leased).await
 }
@@ -124,7 +121,7 @@ impl Managed for Unit {
     }
 }
 
-/// Like [`run_with`], for what `finding` returns.
+/// Like [`run`], for what `finding` returns.
 pub async fn run_managed(
     name: &str,
     finding: impl Future<Output = impl Managed>,

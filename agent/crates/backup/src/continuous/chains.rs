@@ -44,15 +44,10 @@ pub(super) struct Header {
 }
 
 impl Storage {
-    /// The spans of time that can be restored, oldest first.
+    /// The spans of time that can be restored, oldest first. The log of every further database has them too.
     ///
     /// # Errors
     /// If the storage fails, or the key is wrong.
-    pub async fn restorable(&self) -> Result<Vec<RestorableSpan>> {
-        Ok(pieces::describe(&self.claimed_spans().await?))
-    }
-
-    /// Like [`Self::restorable`], with only the times that the log of every further database has too.
     pub async fn restorable_together(&self) -> Result<Vec<RestorableSpan>> {
         let mut spans = self.claimed_spans().await?;
         for name in self.further_databases().await? {
@@ -75,7 +70,7 @@ impl Storage {
         Ok(pieces::join(chains.iter().flat_map(Chain::claimed_marks)))
     }
 
-    /// Like [`Self::restorable`], with the chains that have failed a drill. Their earlier moments may be sound.
+    /// The spans of this log, with the chains that have failed a drill. Their earlier moments may be sound.
     pub(crate) async fn stored_spans(&self) -> Result<Vec<RestorableSpan>> {
         let chains = self.chains().await?;
         let spans = pieces::join(chains.iter().flat_map(Chain::marks));

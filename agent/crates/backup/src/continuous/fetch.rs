@@ -51,26 +51,11 @@ impl Run {
 }
 
 impl Storage {
-    /// Stores the streams in the directory `scratch`. `progress` gets their bytes so far.
+    /// Writes the database's stream to `database`, and stores that of the files in the directory `scratch`. `progress`
+    /// gets their bytes so far.
     ///
     /// # Errors
     /// If that time cannot be restored, the storage fails, or an object is missing or corrupt.
-    pub async fn fetch(
-        &self,
-        time: Timestamp,
-        scratch: &Path,
-        progress: impl FnMut(u64),
-    ) -> Result<Fetched> {
-        let database = tempfile::tempfile_in(scratch)?;
-        let mut fetched = self.fetch_to(time, database, scratch, progress).await?;
-        fetched.database.rewind()?;
-        Ok(fetched)
-    }
-
-    /// Like [`Self::fetch`], with the database's stream written to `database`.
-    ///
-    /// # Errors
-    /// As [`Self::fetch`].
     pub async fn fetch_to<W: Write>(
         &self,
         time: Timestamp,

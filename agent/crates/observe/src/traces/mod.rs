@@ -48,10 +48,6 @@ pub struct Traces {
     causes: watch::Sender<Causes>,
 }
 
-// These are part of the public API, and parking_lot's mutex does not provide them.
-impl std::panic::UnwindSafe for Traces {}
-impl std::panic::RefUnwindSafe for Traces {}
-
 impl Traces {
     /// Returns the handle and its background task.
     pub fn open(

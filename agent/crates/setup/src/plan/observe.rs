@@ -37,7 +37,7 @@ impl Observed {
         let _ = observe(format_args!("first-request {}", client.name()), || {
             Ok(client.get("/").is_ok())
         });
-        let mut app = App::find_for(&client.url, unit, client.host())?;
+        let mut app = App::find(&client.url, unit, client.host())?;
         let servers = Server::all(&sockets::streams());
         let look = || Ok(sample_under_requests(app.clone(), client, &servers));
         let sampled = observe(format_args!("usage {}", client.name()), look);

@@ -173,14 +173,6 @@ impl Repository {
         Ok(catalog)
     }
 
-    /// Lets the next cluster that takes a backup own the prefix. Returns false if none did.
-    ///
-    /// # Errors
-    /// If the storage fails, or the key is wrong.
-    pub async fn release(&self) -> Result<bool> {
-        Storage::from(self.clone()).release().await
-    }
-
     /// Finds out how the storage wants the bucket named, and which key the objects have.
     async fn session(&self) -> Result<&Session> {
         let login = &*self.login;

@@ -130,10 +130,6 @@ pub(super) fn kept(data_dir: &Path) -> Vec<Arc<Record>> {
     found.map_or_else(Vec::new, |(_, records)| records)
 }
 
-// These are part of the public API, and parking_lot's mutex does not provide them.
-impl std::panic::UnwindSafe for Journal {}
-impl std::panic::RefUnwindSafe for Journal {}
-
 impl Journal {
     /// Opens the journal in a data directory. If that fails, logs the error and continues in
     /// memory.
