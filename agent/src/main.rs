@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use basic_agent::agent;
-use basic_agent::cli::Cli;
+use basic_agent_cli::Cli;
 use clap::Parser as _;
 use tikv_jemalloc_ctl::{Access as _, AsName as _};
 use tikv_jemallocator::Jemalloc;

@@ -14,13 +14,13 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use basic_os::atomic::replace;
 use chitchat::ChitchatId;
 use serde::{Deserialize, Serialize};
 
 use crate::directive::JoinMark;
 use crate::error::IdentityError;
 use crate::name::NodeId;
-use crate::replace::replace;
 
 /// Identifies one run of a node. Greater than all of the node's previous incarnations.
 ///

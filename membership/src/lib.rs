@@ -43,7 +43,6 @@ pub mod leave;
 pub mod member;
 pub mod metadata;
 pub mod name;
-pub mod replace;
 pub mod roster;
 mod seeds;
 mod stall;

@@ -4,22 +4,21 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use basic_agent_api::Replicas;
+use basic_agent_config::Config;
 use basic_agent_control::conditions::Conditions;
+use basic_agent_control::keys::OpenedKeys;
+use basic_agent_control::operations;
+use basic_agent_control::records::Records;
+use basic_agent_observe::events::Events;
+use basic_agent_peer::{self as peer_port, Connector, Credentials, Limits, Protocol, Routes};
+use basic_agent_wiring::error::RunError;
+use basic_agent_wiring::tasks::Tasks;
+use basic_agent_wiring::{namesake, peers, settings};
 use basic_balancer::Target;
 use basic_membership::Cluster;
 use basic_sync::net::Handle;
 use tokio::sync::watch;
 use tracing::error;
-
-use crate::config::Config;
-use crate::error::RunError;
-use crate::events::Events;
-use crate::keys::OpenedKeys;
-use crate::operations::{self};
-use crate::peer_port::{self, Connector, Credentials, Limits, Protocol, Routes};
-use crate::records::Records;
-use crate::tasks::Tasks;
-use crate::wiring::{namesake, peers, settings};
 
 use super::open::Node;
 use basic_agent_control::rpc::Rpc;

@@ -2,8 +2,13 @@
 
 use std::time::SystemTime;
 
+use basic_agent_api::Listeners;
+use basic_agent_config::{PeerSecret, Settings};
+use basic_agent_control::keys::OpenedKeys;
 use basic_agent_control::os::app_account;
-use basic_agent_wiring::generations;
+use basic_agent_peer::{self as peer_port, PeerPort};
+use basic_agent_wiring::error::RunError;
+use basic_agent_wiring::{generations, settings};
 use basic_balancer::{Balancer, Proxy, Target};
 use basic_membership::Identity;
 use basic_os::paths::{self, Intent};
@@ -12,12 +17,6 @@ use basic_sync::storage::RedbStorage;
 use tokio::net::TcpListener;
 
 use super::site::OpenedSite;
-use crate::api::Listeners;
-use crate::config::{PeerSecret, Settings};
-use crate::error::RunError;
-use crate::keys::OpenedKeys;
-use crate::peer_port::{self, PeerPort};
-use crate::wiring::settings;
 
 /// The size of the store's page cache.
 const STORE_CACHE_BYTES: usize = 32 * 1024 * 1024;

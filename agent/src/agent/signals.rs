@@ -3,10 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
+use basic_agent_control::operations::Actor;
+use basic_agent_wiring::reload::Reloader;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-
-use crate::operations::Actor;
-use crate::wiring::reload::Reloader;
 
 /// The signals that stop the agent.
 pub(super) struct Signals {

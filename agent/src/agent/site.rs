@@ -2,20 +2,21 @@
 
 use std::sync::Arc;
 
-use basic_agent_autopilot::site::{Presenter, ServerWatch};
-use basic_agent_autopilot::{network_helper, network_rules::Rules};
 use basic_agent_config::{HttpsConfig, Settings};
+use basic_agent_control::keys::Keys;
 use basic_agent_https::{Acme, Authority, Certificates, MaintenanceMode, PublicPorts, Resolver};
+use basic_agent_inspect::site::helper as network_helper;
+use basic_agent_inspect::site::rules::Rules;
+use basic_agent_inspect::site::watch::{Presenter, ServerWatch};
+use basic_agent_peer::ClientCertificate;
+use basic_agent_wiring::error::RunError;
 use basic_agent_wiring::maintenance_page::MaintenancePage;
 use basic_agent_wiring::readiness;
+use basic_agent_wiring::tasks::Tasks;
 use basic_balancer::{ErrorPage, OwnResponses, Proxy, ServerTls};
 
 use super::core::Core;
-use crate::error::RunError;
 use crate::features;
-use crate::keys::Keys;
-use crate::peer_port::ClientCertificate;
-use crate::tasks::Tasks;
 
 /// The files that are read and the ports that are bound before anything runs.
 pub(super) struct OpenedSite {

@@ -3,24 +3,24 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use basic_agent_api::{self as api, Api};
 use basic_agent_autopilot::apps::Apps;
 use basic_agent_autopilot::deploy::{self, Deployments};
 use basic_agent_autopilot::rollout::{self, Rollouts};
+use basic_agent_config::{Config, Loaded, Settings};
+use basic_agent_control::operations::Strategies;
+use basic_agent_delivery::sync_tasks::SyncTasks;
 use basic_agent_observe::series::Series;
 use basic_agent_rollout::files::{self, Files};
+use basic_agent_wiring::error::RunError;
 use basic_agent_wiring::generations::Generations;
 use basic_agent_wiring::locality::Locality;
+use basic_agent_wiring::reload::{self, Reloader};
+use basic_agent_wiring::tasks::Tasks;
 use tokio::sync::watch;
 use tracing::info;
 
 use super::succession::Succession;
-use crate::api::{self, Api};
-use crate::config::{Config, Loaded, Settings};
-use crate::error::RunError;
-use crate::operations::Strategies;
-use crate::sync_tasks::SyncTasks;
-use crate::tasks::Tasks;
-use crate::wiring::reload::{self, Reloader};
 
 use super::open::Opened;
 use super::traffic::Traffic;

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use basic_agent_autopilot::backup_service::CurrentBackups;
+use basic_agent_backup::service::CurrentBackups;
 use basic_agent_control::generation::Evidence;
 use basic_agent_wiring::generations::{Change, Generations};
 use tokio::sync::watch;

@@ -5,24 +5,24 @@ use std::sync::Arc;
 use basic_agent_autopilot::database_server;
 use basic_agent_autopilot::jobs::Jobs;
 use basic_agent_autopilot::placement::Placement;
-use basic_agent_autopilot::process::User;
 use basic_agent_autopilot::supervisor::{self, Supervisor, Surroundings};
 use basic_agent_config::{Config, RunOn, Settings};
 use basic_agent_control::conditions::Conditions;
 use basic_agent_wiring::databases::{self, Databases};
+use basic_agent_wiring::error::RunError;
 use basic_agent_wiring::redis::{self, RedisNode};
+use basic_agent_wiring::tasks::Tasks;
 use basic_agent_wiring::writer::{self, Writer};
 use basic_agent_wiring::{database, primary};
 use basic_balancer::{Target, WriteGate};
 use basic_directories::Directories;
+use basic_os::process::User;
 use basic_primary::Primary;
 use basic_sql::{Barrier, Database};
 use basic_writer::Voter;
 use tokio::sync::watch;
 
 use super::core::Core;
-use crate::error::RunError;
-use crate::tasks::Tasks;
 
 /// The parts that hold the app's state, or choose its writer.
 pub(super) struct Stores {

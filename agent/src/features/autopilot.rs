@@ -2,19 +2,18 @@
 
 use std::sync::Arc;
 
-use basic_agent_autopilot::backup_service::Flusher;
-use basic_agent_autopilot::backup_service::{CurrentBackups, Node, Service};
-use basic_agent_autopilot::cluster_backups::ClusterBackups;
+use basic_agent_api::{self as api, Features};
 use basic_agent_autopilot::containers::Containers;
-use basic_agent_autopilot::drill::Drills;
-use basic_agent_autopilot::safety::SafetyMonitor;
 use basic_agent_autopilot::scaling::Advisor;
+use basic_agent_backup::drill::Drills;
+use basic_agent_backup::safety::SafetyMonitor;
+use basic_agent_backup::schedule::ClusterBackups;
+use basic_agent_backup::service::{CurrentBackups, Flusher, Node, Service};
 use basic_agent_rollout::files::parse_env;
+use basic_agent_wiring::tasks::Tasks;
 
 use super::Context;
 use crate::agent::core::Core;
-use crate::api::{self, Features};
-use crate::tasks::Tasks;
 
 pub(super) fn start(
     context: &Context<'_>,

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use basic_agent_api::Features;
 use basic_agent_autopilot::error_rate::ErrorRate;
 use basic_agent_autopilot::fingerprint::{self, Fingerprints};
 use basic_agent_autopilot::proof::Proofs;
-use basic_agent_autopilot::site::SiteWatch;
+use basic_agent_inspect::site::watch::SiteWatch;
+use basic_agent_wiring::tasks::Tasks;
 
 use super::Context;
-use crate::api::Features;
-use crate::tasks::Tasks;
 
 pub(super) fn start(
     context: &Context<'_>,

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use basic_agent_api::{self as api, Features};
 use basic_agent_wiring::directories::operate::Operator;
 use basic_agent_wiring::directories::origins;
+use basic_agent_wiring::error::RunError;
+use basic_agent_wiring::tasks::Tasks;
 
 use super::Context;
-use crate::api::{self, Features};
-use crate::error::RunError;
-use crate::tasks::Tasks;
 
 pub(super) fn start(
     context: &Context<'_>,

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use basic_agent_api::{self as api, Features};
 use basic_agent_config::RunOn;
 use basic_agent_control::operations::Actor;
 use basic_agent_rollout::files::{Delivery, Restart, RestartFailure, Turn};
+use basic_agent_wiring::error::RunError;
+use basic_agent_wiring::settings;
+use basic_agent_wiring::tasks::Tasks;
 
 use super::Context;
-use crate::api::{self, Features};
-use crate::error::RunError;
-use crate::tasks::Tasks;
-use crate::wiring::settings;
 
 /// Gossip rounds until every proxy knows that this node is draining.
 const DRAIN_ROUNDS: u32 = 5;

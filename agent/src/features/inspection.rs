@@ -1,11 +1,11 @@
 //! The inspection of the app, and the settings that `join --detect` asks for.
 
-use basic_agent_autopilot::inspection::Inspections;
+use basic_agent_api::{self as api, Features};
+use basic_agent_inspect::periodic::Inspections;
 use basic_agent_wiring::choices;
+use basic_agent_wiring::tasks::Tasks;
 
 use super::Context;
-use crate::api::{self, Features};
-use crate::tasks::Tasks;
 
 pub(super) fn start(
     context: &Context<'_>,

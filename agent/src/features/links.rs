@@ -1,7 +1,8 @@
 //! Links to other clusters.
 
+use basic_agent_api::{self as api, Features};
+
 use super::Context;
-use crate::api::{self, Features};
 
 /// The links themselves are opened before the proxy, so that a standby never accepts a write.
 pub(super) fn start(context: &Context<'_>, features: &mut Features) {

@@ -1,13 +1,13 @@
 //! The comparison of the hosts, and the mirror.
 
+use basic_agent_api::Features;
 use basic_agent_mirror::Hosts;
 use basic_agent_mirror::Parts;
 use basic_agent_mirror::comparison::Comparison;
 use basic_agent_mirror::node::Mirror;
+use basic_agent_wiring::tasks::Tasks;
 
 use super::Context;
-use crate::api::Features;
-use crate::tasks::Tasks;
 
 /// Only a service can tell that the host is the app's, and not a container or a developer's machine.
 pub(super) fn start(

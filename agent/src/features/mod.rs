@@ -18,16 +18,23 @@ mod splits;
 
 use std::sync::Arc;
 
+use basic_agent_api::Features;
 use basic_agent_autopilot::apps::Apps;
-use basic_agent_autopilot::backup_service::CurrentBackups;
 use basic_agent_autopilot::deploy::Deployments;
 use basic_agent_autopilot::rollout::Rollouts;
+use basic_agent_backup::service::CurrentBackups;
+use basic_agent_config::{Config, Settings};
+use basic_agent_control::operations::{AuditLog, Operations};
 use basic_agent_links::Links;
 use basic_agent_observe::monitor::Monitor;
 use basic_agent_observe::series::Series;
 use basic_agent_observe::traces::Traces;
 use basic_agent_rollout::files::Files;
 use basic_agent_rollout::splits::Splits;
+use basic_agent_wiring::budget::ProxyBudget;
+use basic_agent_wiring::error::RunError;
+use basic_agent_wiring::reload::Reloader;
+use basic_agent_wiring::tasks::Tasks;
 use basic_balancer::Balancer;
 use basic_balancer::metrics::ProxyMetrics;
 use basic_directories::Directories;
@@ -37,13 +44,6 @@ use tokio::sync::{Semaphore, watch};
 use crate::agent::core::Core;
 use crate::agent::site::Site;
 use crate::agent::writer::Roles;
-use crate::api::Features;
-use crate::config::{Config, Settings};
-use crate::error::RunError;
-use crate::operations::{AuditLog, Operations};
-use crate::tasks::Tasks;
-use crate::wiring::budget::ProxyBudget;
-use crate::wiring::reload::Reloader;
 
 /// The running parts that features use.
 pub(crate) struct Context<'a> {

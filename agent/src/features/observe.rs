@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
+use basic_agent_api::{self as api, Features};
+use basic_agent_config::Config;
 use basic_agent_observe::alerts::Alerts;
 use basic_agent_observe::builds::Builds;
 use basic_agent_observe::logs::Logs;
 use basic_agent_observe::nodes::Nodes;
 use basic_agent_observe::traces::Traces;
 use basic_agent_wiring::attendance::Attendance;
+use basic_agent_wiring::error::RunError;
+use basic_agent_wiring::tasks::Tasks;
 
 use super::Context;
 use crate::agent::core::Core;
-use crate::api::{self, Features};
-use crate::config::Config;
-use crate::error::RunError;
-use crate::tasks::Tasks;
 
 /// Starts before the other features, because the proxy needs it.
 pub(crate) fn traces(

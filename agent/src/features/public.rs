@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use basic_agent_autopilot::backup_service::{CurrentBackups, Flusher};
-use basic_agent_autopilot::inspection::Inspections;
+use basic_agent_api::Features;
 use basic_agent_autopilot::ports::sampling;
 use basic_agent_autopilot::proof::{self, Proofs};
-use basic_agent_autopilot::site::{self, SiteCertificate, SiteWatch};
+use basic_agent_backup::service::{CurrentBackups, Flusher};
 use basic_agent_https::Adopted;
+use basic_agent_inspect::periodic::Inspections;
+use basic_agent_inspect::site::watch::{self as site, SiteCertificate, SiteWatch};
+use basic_agent_wiring::tasks::Tasks;
 
 use super::Context;
-use crate::api::Features;
-use crate::tasks::Tasks;
 
 /// The web server's files have been read when this returns.
 pub(super) async fn start(

@@ -1,12 +1,13 @@
 //! Hot reload of the agent's own settings, from its file and from the cluster-wide one.
 
-use basic_agent_rollout::files::{FileId, Follower};
+use basic_agent_api::{self as api, Features};
+use basic_agent_api_types::files::FileId;
+use basic_agent_config::SHARED_SETTINGS;
+use basic_agent_rollout::files::Follower;
+use basic_agent_wiring::reload::Reloader;
+use basic_agent_wiring::tasks::Tasks;
 
 use super::Context;
-use crate::api::{self, Features};
-use crate::config::SHARED_SETTINGS;
-use crate::tasks::Tasks;
-use crate::wiring::reload::Reloader;
 
 /// Returns once the stored cluster-wide settings are in force, so that later features start with them.
 pub(super) async fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Features) {

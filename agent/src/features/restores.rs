@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use basic_agent_autopilot::standby::StandbySite;
-use basic_agent_autopilot::unfinished::Unfinished;
+use basic_agent_api::{self as api, Features};
+use basic_agent_backup::standby::StandbySite;
+use basic_agent_backup::unfinished::Unfinished;
 use basic_agent_control::generation::Replacement;
+use basic_agent_wiring::error::RunError;
 use basic_agent_wiring::generations::Replaced;
+use basic_agent_wiring::tasks::Tasks;
 
 use super::Context;
-use crate::api::{self, Features};
-use crate::error::RunError;
-use crate::tasks::Tasks;
 
 pub(super) fn start(
     context: &Context<'_>,

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use basic_agent_api::{self as api, Features};
 use basic_agent_config::Config;
 use basic_agent_config::sink::SinkSource;
 use basic_agent_delivery::sinks::{Parts, Sinks};
+use basic_agent_wiring::error::RunError;
+use basic_agent_wiring::tasks::Tasks;
 use basic_sql::Database;
 use tokio::sync::watch;
 
 use super::Context;
-use crate::api::{self, Features};
-use crate::error::RunError;
-use crate::tasks::Tasks;
 
 pub(super) fn start(
     context: &Context<'_>,

@@ -1,19 +1,19 @@
 //! Reports on certificates and the maintenance mode, and follows the shared file that replaces the error page and the
 //! routes to which the proxy responds itself. It also forwards the ports of the stores, which the app needs when it starts.
 
+use basic_agent_api::{self as api, Features};
+use basic_agent_api_types::files::FileId;
 use basic_agent_wiring::forwarding::Forwarding;
+use basic_agent_wiring::tasks::Tasks;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basic_agent_config::Loaded;
 use basic_agent_https::HostChecks;
 use basic_agent_observe::monitor::Monitor;
-use basic_agent_rollout::files::FileId;
 use basic_balancer::JsonSource;
 
 use super::Context;
-use crate::api::{self, Features};
-use crate::tasks::Tasks;
 
 const ERROR_PAGE: &str = "agent/error.html";
 /// The page is copied for every failed request.
@@ -37,7 +37,7 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     if let Some(acme) = certificates.acme() {
         let reloader = context.reloader.clone();
         acme.serve_checks(HostChecks {
-            holder: crate::doctor::port_holder,
+            holder: basic_agent_cli::doctor::port_holder,
             changed_settings: Box::new(move || {
                 reloader
                     .restart_required_by_file()

@@ -1,8 +1,9 @@
 //! Traffic splits and migrations.
 
+use basic_agent_api::{self as api, Features};
+use basic_agent_wiring::tasks::Tasks;
+
 use super::Context;
-use crate::api::{self, Features};
-use crate::tasks::Tasks;
 
 pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Features) {
     tasks.spawn("traffic split", context.splits.clone().run());

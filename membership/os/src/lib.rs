@@ -1,5 +1,4 @@
-//! What Basic Agent needs of the operating system. This crate is internal: only the items that other crates
-//! re-export are stable.
+//! What Basic Agent needs of the operating system.
 //!
 //! - `program`: the only way to run another program, and `account`: as whom it runs.
 //! - `process`: a long-lived program whose descendants cannot outlive the agent. `lines` splits its output.

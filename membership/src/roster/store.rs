@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use basic_os::atomic::replace;
 use serde::{Deserialize, Serialize};
 
 use super::{ENTRIES_MAX, Roster, RosterEntry};
@@ -19,7 +20,6 @@ use crate::error::RosterError;
 use crate::identity::Incarnation;
 use crate::member::MemberState;
 use crate::name::{ClusterName, NodeId};
-use crate::replace::replace;
 
 const FORMAT: u32 = 1;
 /// Enough for a full roster of maximum-length entries.

@@ -51,8 +51,6 @@ pub use self::journal::JournaledStorage;
 pub(crate) use self::memory::Failing;
 pub use self::memory::MemoryStorage;
 pub use self::redb::RedbStorage;
-/// The former name of [`repair`], kept for compatibility.
-pub use self::repair as mending;
 pub use self::replace::{Placing, entries_after, replace, rows_after};
 pub use self::stability::{
     Fill, FillDone, RosterLine, Settlement, Unindexed, set_settlement, settlement, unindexed,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::SystemTime;
 
-use basic_agent::peer_port::{Credentials, Incoming, Limits, PeerKeys, PeerPort, Protocol, Routes};
+use basic_agent_peer::{Credentials, Incoming, Limits, PeerKeys, PeerPort, Protocol, Routes};
 use basic_membership::{AnnouncedState, Cluster, Config, Identity, Keyring, Metadata};
 use basic_sync::codec::{self, Hello, Lane};
 use basic_tests::harness::http::Client;

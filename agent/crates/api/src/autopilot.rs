@@ -12,11 +12,11 @@ use basic_agent_api_types::autopilot::{
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::safety::{Drill, Safety};
 use basic_agent_autopilot::apps::{Apps, RestartError};
-use basic_agent_autopilot::backup_service::CurrentBackups;
-use basic_agent_autopilot::drill::{DrillError, Drills};
-use basic_agent_autopilot::inspection::Inspections;
-use basic_agent_autopilot::safety::SafetyMonitor;
 use basic_agent_autopilot::scaling::Advisor;
+use basic_agent_backup::drill::{DrillError, Drills};
+use basic_agent_backup::safety::SafetyMonitor;
+use basic_agent_backup::service::CurrentBackups;
+use basic_agent_inspect::periodic::Inspections;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 

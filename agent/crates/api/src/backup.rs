@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use basic_agent_api_types::restore::{Restored, RollbackNote, RollbackStage};
 use basic_agent_api_types::{Attribution, BACKUP_TYPE};
-use basic_agent_autopilot::backups::{Contents, FurtherDumps};
+use basic_agent_backup::schedule::{Contents, FurtherDumps};
 use basic_agent_config::WITNESS_LABEL;
 use basic_agent_control::maintenance::{BadUpload, Maintenance, RestoreError};
 use basic_agent_control::operations::AuditLog;

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use basic_agent_api_types::jobs::{HandedOver, Handover};
-use basic_agent_autopilot::backup_service::Flusher;
+use basic_agent_backup::service::Flusher;
 use basic_agent_control::operations::AuditLog;
 use basic_agent_mirror::Hosts;
 use basic_agent_wiring::writer::Writer;

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::State;
 use basic_agent_api_types::autopilot::ClusterBackupList;
 use basic_agent_api_types::nodes::NodeList;
-use basic_agent_autopilot::cluster_backups::ClusterBackups;
+use basic_agent_backup::schedule::ClusterBackups;
 use basic_agent_observe::nodes::Nodes;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;

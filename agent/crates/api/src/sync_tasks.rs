@@ -8,12 +8,10 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use basic_agent_api_types::sinks::{AnySyncTask, AnyTaskStatus};
-use basic_agent_api_types::tasks::{TaskAccepted, TaskList};
+use basic_agent_api_types::tasks::{Status, TaskAccepted, TaskList};
 use basic_agent_delivery::sinks::Sinks;
 use basic_agent_delivery::sync_tasks::task::collection_of;
-use basic_agent_delivery::sync_tasks::{
-    Status, SubmitError, Submitted, SyncTasks, Task, TaskError,
-};
+use basic_agent_delivery::sync_tasks::{SubmitError, Submitted, SyncTasks, Task, TaskError};
 use basic_sync::model::VALUE_BYTES_MAX;
 use serde::Deserialize;
 use tokio::time::Instant;

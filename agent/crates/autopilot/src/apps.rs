@@ -8,13 +8,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use basic_agent_api_types::audit::AuditEntry;
 use basic_agent_api_types::autopilot::{
     AppList, AppProcess, Phase, ProcessState, ServiceKind, ServiceProcess,
 };
 use basic_agent_api_types::condition::{Condition, SERVICES_METHOD as SERVICES};
 use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_agent_control::operations::{Actor, AuditEntry, OperationError, Operations};
+use basic_agent_control::operations::{Actor, OperationError, Operations};
 use basic_agent_control::records::Batch;
 use basic_agent_control::rpc::Rpc;
 use basic_balancer::Balancer;

@@ -16,13 +16,13 @@ use basic_agent_rollout::files::parse_env;
 use basic_agent_rollout::responses::Responses;
 use basic_agent_wiring::databases::Databases;
 use basic_balancer::Target;
+use basic_os::process::{Lease, Options, User};
 use basic_primary::Primary;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use crate::probing::diagnosis::Blame;
-use crate::process::{Lease, Options, User};
 use crate::proxies::Proxies;
 use crate::service::Service;
 

@@ -7,12 +7,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use basic_agent_observe::logs;
+use basic_os::process::{Options, Process};
 use basic_primary::{Launch, Launcher};
 use rustix::process::{Signal, kill_process_group};
 use tokio::sync::watch;
 use tokio::time::timeout;
-
-use crate::process::{Options, Process};
 
 /// A server that takes longer to write its pages is killed, and recovers from its log.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);

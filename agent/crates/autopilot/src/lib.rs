@@ -1,16 +1,15 @@
 //! What runs without an operator: the supervised app, its services and jobs, and scaling advice.
 //!
-//! [`process`] knows nothing of the cluster. A `service` uses it to run the app, a service or a job, and its
+//! [`basic_os::process`] knows nothing of the cluster. A `service` uses it to run the app, a service or a job, and its
 //! `life_cycle` decides what state that is in. The [`supervisor`] has all of one node, and derives its `health`.
 //! `probing` has the requests behind that, and decides whether a failure is the host's.
 //! [`apps`] lists and restarts those of any node, once the `proxies` have drained it. [`jobs`] follows the schedules,
-//! and [`placement`] keeps things on the writer. [`database_server`] uses [`process`] too.
+//! and [`placement`] keeps things on the writer. [`database_server`] uses that module too.
 //! `rollout` orders every planned restart, so that the site stays up.
 //! `deploy` releases a version on all nodes, and `fingerprint` and `error_rate` report a release that went wrong.
 //! `ports` forwards the other ports of the app and its services, and `proof` tries the app on each standby.
 //! `containers` keeps a Compose project in order. `command` runs any program as the app, with its `unit_variables`
 //! and `server_variables`.
-//! The re-exports keep the released paths of code that lives in other crates.
 
 pub mod apps;
 pub mod command;
@@ -34,20 +33,6 @@ mod server_variables;
 mod service;
 pub mod supervisor;
 mod unit_variables;
-
-pub use basic_os::{process, systemd};
-
-pub use basic_agent_backup::service as backup_service;
-pub use basic_agent_backup::standby;
-pub use basic_agent_backup::unfinished;
-pub use basic_agent_backup::{
-    continuous, drill, safety, schedule as backups, schedule as cluster_backups, storage as offsite,
-};
-pub use basic_agent_inspect::periodic as inspection;
-pub use basic_agent_inspect::site::{
-    helper as network_helper, rules as network_rules, watch as site,
-};
-pub use basic_primary::Primary;
 
 /// How long another agent may take to report its state.
 const CALL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);

@@ -24,6 +24,7 @@ use basic_agent_config::{
 };
 use basic_agent_http::retry::RetryPolicy;
 use basic_agent_observe::logs;
+use basic_os::process::{Options, Process, User};
 use basic_primary::Primary;
 use rustix::process::Pid;
 use tokio::net::{TcpStream, UnixStream};
@@ -37,7 +38,6 @@ use self::output::{OnLine, Unconfirmed};
 use self::units::{Problem, UnitRun};
 use crate::context::{Context, Variables, load_variables};
 use crate::life_cycle::{LifeCycle, STABLE_AFTER};
-use crate::process::{Options, Process, User};
 
 const APP_BACKOFF: RetryPolicy =
     RetryPolicy::unlimited(Duration::from_millis(250), Duration::from_secs(30));

@@ -22,6 +22,7 @@ use basic_agent_wiring::databases::Databases;
 use basic_balancer::Target;
 use basic_balancer::probe::AppState;
 use basic_os::pace;
+use basic_os::process::User;
 use basic_os::unit::{self, Unit};
 use basic_primary::Primary;
 use futures_util::future::join_all;
@@ -35,7 +36,6 @@ use crate::CALL_TIMEOUT;
 pub use crate::context::Surroundings;
 use crate::context::{Context, Variables};
 use crate::health::{self, Verdict};
-use crate::process::User;
 use crate::proxies::DRAIN_MAX;
 use crate::service::Service;
 

@@ -4,9 +4,9 @@ use clap::{Args, Subcommand};
 
 use basic_agent_config::{Config, Environment, Loaded, default_file};
 use basic_agent_peer::Credentials;
+use basic_agent_setup::SetupError;
 
 use super::CliError;
-use super::SetupError;
 use super::output::Output;
 use super::settings::SettingsArgs;
 

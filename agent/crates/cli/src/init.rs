@@ -10,7 +10,7 @@ use basic_agent_setup::node::{self, NewNode, read_or_make_secret};
 use basic_agent_setup::plan::{Origin, Request};
 use basic_agent_setup::reach::Contact;
 use basic_agent_setup::systemd::service::{self, Service};
-use basic_agent_setup::{platform, preflight};
+use basic_agent_setup::{SetupError, platform, preflight};
 use basic_agent_wiring::{database, primary};
 use basic_membership::Identity;
 use basic_sql::Topology;
@@ -21,7 +21,7 @@ use super::backup::RecoveryArgs;
 use super::output::Output;
 use super::settings::{SettingsArgs, command_flag};
 use super::token::{LIFETIME, token_of};
-use super::{CliError, SetupError, block_on};
+use super::{CliError, block_on};
 
 /// Flags of `init` and `join` that `run` does not have.
 #[derive(Debug, Args)]

@@ -8,6 +8,7 @@ use std::time::SystemTime;
 
 use basic_agent_config::{Environment, FlagValue, write_secret};
 use basic_agent_control::keys::{Admission, JoinToken};
+use basic_agent_setup::SetupError;
 use basic_agent_setup::join::{
     Attempt, Outcome, choices_of, contact, kept, place_of_secret, redeem, refuse_taken,
     with_cluster_choices, with_own_address, with_seeds,
@@ -19,9 +20,9 @@ use basic_membership::{Identity, NodeId};
 use clap::Args;
 use serde_json::json;
 
+use super::CliError;
 use super::init::{Prepared, SetupArgs};
 use super::output::Output;
-use super::{CliError, SetupError};
 
 /// Maximum number of bytes read from standard input.
 const INPUT_MAX: u64 = 64 << 10;

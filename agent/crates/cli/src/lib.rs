@@ -83,8 +83,6 @@ use clap::{Parser, Subcommand};
 
 use basic_agent_config::{Environment, Loaded, PeerSecret};
 
-pub use basic_agent_backup::ArchiveError;
-pub use basic_agent_setup::SetupError;
 pub use client::{ClientError, EventError, Refusal};
 pub use document::DocumentError;
 pub use error::CliError;

@@ -4,11 +4,11 @@ use std::time::{Duration, SystemTime};
 
 use basic_agent_config::durations::parse_duration;
 use basic_agent_peer::Invitation;
+use basic_agent_setup::SetupError;
 use clap::Args;
 use serde_json::json;
 
 use super::CliError;
-use super::SetupError;
 use super::output::Output;
 use super::settings::SettingsArgs;
 use basic_agent_config::{Config, Environment, HostPort, PeerSecret};

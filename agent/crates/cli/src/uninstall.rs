@@ -8,6 +8,7 @@ use basic_agent_api_types::members::Members;
 use basic_agent_api_types::safety::Safety;
 use basic_agent_api_types::sinks::SinkList;
 use basic_agent_config::{Environment, Loaded};
+use basic_agent_setup::SetupError;
 use basic_agent_setup::apply::confirm;
 use basic_agent_setup::systemd::service;
 use basic_agent_setup::uninstall::role::{self, Standing};
@@ -22,7 +23,7 @@ use crate::credentials::CredentialArgs;
 use crate::installed::{Installed, failure, is_running, peer_address, wait};
 use crate::output::{Output, shown};
 use crate::user::user;
-use crate::{CliError, SetupError, block_on, doctor};
+use crate::{CliError, block_on, doctor};
 
 /// A removed node finishes its requests, and passes on its last writes.
 const STOP_MAX: Duration = Duration::from_secs(120);

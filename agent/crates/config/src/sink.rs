@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use basic_agent_api_types::RESERVED_PREFIX;
-pub use basic_agent_api_types::sinks::{SinkFormat, SinkMode};
+use basic_agent_api_types::sinks::{SinkFormat, SinkMode};
 use basic_sync::model::Collection;
 use toml_edit::{InlineTable, Value};
 

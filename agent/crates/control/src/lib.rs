@@ -39,7 +39,3 @@ pub mod scrub;
 pub mod servers;
 pub mod sessions;
 pub mod testing;
-
-// The paths of earlier releases.
-pub use instrumentation::{self as monitor, spans};
-pub use os::{dns as names, resources as host, subprocess as command};

@@ -1,4 +1,4 @@
-//! Observes the host. This crate is internal to Basic Agent: only the items that other crates re-export are stable.
+//! Observes the host.
 //!
 //! It only reads, and knows nothing of the app, the cluster or the configuration.
 //!

@@ -15,7 +15,7 @@ use basic_agent_config::{
     SecretError, Settings, Sources, write_secret,
 };
 use basic_agent_control::keys::KeyFile;
-use basic_membership::replace::replace;
+use basic_os::atomic::replace;
 use basic_os::paths;
 use basic_os::program::Program;
 

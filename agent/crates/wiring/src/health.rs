@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use basic_agent_api_types::candidacy::ConditionKind;
-pub use basic_agent_api_types::millis;
+use basic_agent_api_types::millis;
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::health::LocalHealth;
 use basic_membership::metadata::describe_app;

@@ -6,7 +6,6 @@
 //! - `tunnel`: connections to apps on other nodes, multiplexed over the peer port. [`relay`] is its server.
 //! - `multiplex`: one connection to the writer's agent for all clients of the database or of Redis.
 //! - `upstream`: connections to the local app, by host name, over TLS or over HTTP/2.
-//! - [`clock`]: refuses writes while this node's clock is ahead.
 //! - `stores`: follows the members and accepts their connections, for the next four.
 //! - `database`: members, streams and the proxy's write gate for database replication.
 //! - [`primary`]: the same for topology `primary`.
@@ -30,7 +29,6 @@
 //! - [`reload`], [`probes`]: apply changed settings to the running parts.
 //! - `generations`: notices that a recovery has replaced this cluster.
 //! - `rehearsal`: the settings of a node that must not act in its cluster's name.
-//! - [`scrub`]: compares all nodes' data periodically.
 //! - [`settings`]: converts the settings to each crate's configuration.
 
 pub mod adoption;
@@ -75,7 +73,6 @@ pub mod voting;
 pub mod witnesses;
 pub mod writer;
 
-pub use basic_agent_control::{clock, scrub};
 pub use tunnel::relay;
 pub use upstream::tls::{EncryptedAppError, tls_trusting};
 

@@ -2,11 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
+use basic_agent_api_types::millis;
 use basic_agent_control::records::{RecordError, Records, Table};
 use basic_os::pace;
 use basic_writer::Voter;
-
-use crate::health::millis;
 
 const TABLE: Table = Table::new("agent.state.failover");
 /// Its value is the end of the pause, in milliseconds since 1970.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use basic_agent_api_types::access::TENANT_PREFIX;
+use basic_agent_control::clock;
 use basic_balancer::probe::ProbeConfig;
 use basic_balancer::{AffinityKeys, RouteConfig, Target, Way};
 use basic_membership::{Identity, Metadata};
@@ -16,7 +17,6 @@ use http::uri::PathAndQuery;
 use super::targets::is_on_host_of;
 use super::upstream::dns::{Addresses, look_up};
 use super::upstream::{http2, tls};
-use super::{clock, health};
 use crate::error::RunError;
 use basic_agent_config::{
     AccessLogFormat, Affinity, AppConfig, AppUrl, CollectionSettings, Config, HostPort, Preference,
@@ -57,7 +57,7 @@ pub fn metadata(config: &Config, origin: &str, api: SocketAddr, app: Option<Stri
     let mut metadata = Metadata::new(PROTOCOL);
     metadata.api = Some(api);
     metadata.app.address = app;
-    metadata.app.since_ms = health::millis(SystemTime::now());
+    metadata.app.since_ms = basic_agent_api_types::millis(SystemTime::now());
     // These have no app that could fail.
     metadata.app.healthy = config.node.is_witness() || config.node.is_dormant();
     metadata.weight = u32::from(config.app.weight);

@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
 use basic_agent_config::Settings;
+use basic_agent_api_types::millis;
 use basic_agent_control::operations::apply::removed_names;
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
@@ -19,7 +20,6 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::database::known_members;
-use crate::health::millis;
 use crate::stores;
 
 pub(crate) const FILE_NAME: &str = "writer.json";

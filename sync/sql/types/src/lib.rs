@@ -1,4 +1,5 @@
-//! The errors, URLs and reports of `basic_sql`, which re-exports them. This crate is internal.
+//! The errors, URLs and reports of `basic_sql`, which re-exports them.
+//! They are apart so that the settings and the API's types need not depend on replication.
 //!
 //! The settings and the API's types need only these, so a change to replication does not rebuild them.
 

@@ -61,7 +61,7 @@ pub struct Parts {
     /// During one, a difference is no fault.
     pub deployments: Arc<Deployments>,
     /// Knows the web server's files, which are part of the app.
-    pub site: Arc<crate::site::SiteWatch>,
+    pub site: Arc<basic_agent_inspect::site::watch::SiteWatch>,
     /// A shared file may be meant to differ, and its delivery reports an edit by hand.
     pub files: Files,
     /// Learns whether this node's code differs.

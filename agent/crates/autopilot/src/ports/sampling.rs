@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::autopilot::Phase;
 use basic_agent_config::Settings;
+use basic_agent_inspect::site::watch::SiteWatch;
 use basic_agent_rollout::responses::Responses;
 use basic_os::paths;
 use rustix::fs::OFlags;
@@ -20,7 +21,6 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use crate::proof::pages::Visitor;
-use crate::site::SiteWatch;
 use crate::supervisor::Supervisor;
 
 const INTERVAL: Duration = Duration::from_millis(500);

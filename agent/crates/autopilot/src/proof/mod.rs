@@ -22,11 +22,13 @@ use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::public::{Proof, ProofList};
 use basic_agent_api_types::rfc3339;
+use basic_agent_backup::service::Flusher;
 use basic_agent_config::{Loaded, Settings, WITNESS_LABEL};
 use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::{RecordError, Records, Table};
 use basic_agent_control::rpc::Rpc;
+use basic_agent_inspect::site::watch::SiteWatch;
 use basic_agent_wiring::writer::Writer;
 use basic_membership::{Cluster, JoinMark, Member, MemberState};
 use basic_sql::{Code, Error};
@@ -39,13 +41,11 @@ use tracing::{info, warn};
 use self::host::HostFacts;
 use self::pages::{Page, Visitor};
 use self::record::Record;
-use crate::backup_service::Flusher;
 use crate::deploy::Deployments;
 use crate::ports::Forwarder;
 use crate::rollout::driver::Driver;
 use crate::rollout::machine::{Action, CallError, Event, Machine, Plan};
 use crate::rollout::{self, Rollouts};
-use crate::site::SiteWatch;
 use crate::supervisor::Supervisor;
 
 /// The keys are the nodes.

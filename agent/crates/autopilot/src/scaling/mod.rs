@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use basic_agent_api_types::autopilot::ScalingAdvice;
+use basic_agent_api_types::event_kind::Kind;
 use basic_agent_api_types::finding::{self, Finding};
 use basic_agent_config::ScalingConfig;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::owner;
 use basic_agent_observe::events::record::{Cause, CauseCode};
-use basic_agent_observe::events::{Events, Fact, Kind};
+use basic_agent_observe::events::{Events, Fact};
 use basic_agent_observe::series::{Sample, Series};
 use basic_membership::{Cluster, NodeId};
 use tokio::sync::watch;

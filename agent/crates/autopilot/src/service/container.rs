@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use basic_agent_api_types::autopilot::{Phase, ProcessState};
 use basic_agent_compose::Compose;
 use basic_agent_config::ServiceLaunch;
+use basic_os::process::Options;
 use rustix::process::{Pid, test_kill_process};
 use tokio::sync::MutexGuard;
 use tokio::time::{sleep, timeout};
 
 use super::units::Problem;
 use super::{Launch, Service};
-use crate::process::Options;
 
 /// How long a launch waits for the relays, and for the services that it depends on.
 const DEPENDENCY_WAIT: Duration = Duration::from_secs(30);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use basic_agent_api_types::Attribution;
 use basic_agent_config::{FlagValue, OffsiteConfig, SET, Sources};
 use basic_agent_wiring::choices::Choices;
-use basic_membership::replace::replace;
+use basic_os::atomic::replace;
 use basic_sql::{Omission, OmissionKind};
 use basic_sync::backup::{Frame, Sealer};
 use jiff::Timestamp;

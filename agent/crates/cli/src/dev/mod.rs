@@ -10,9 +10,9 @@ use std::{env, fs};
 
 use basic_agent_api_types::autopilot::{AppProcesses, ProcessState};
 use basic_agent_api_types::jobs::WriterStatus;
-use basic_agent_autopilot::process::Process;
 use basic_agent_config::{HttpUrl, PeerSecret, write_secret};
 use basic_agent_setup::node::NO_DATABASE;
+use basic_os::process::Process;
 use clap::{Args, value_parser};
 use futures_util::future::{join_all, select_all};
 use tokio::signal::unix::{SignalKind, signal};

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use basic_agent_api_types::sinks::{SinkFormat, SinkMode};
+
 use super::reader::Reader;
 use crate::key::{Key, KeyId};
 use crate::origin::Origin;
 use crate::problem::{Fault, Problem};
 use crate::schema::{self, sink as keys};
-use crate::sink::{self, SinkFormat, SinkMapping, SinkMode, SinkSettings, SinkSource, Text};
+use crate::sink::{self, SinkMapping, SinkSettings, SinkSource, Text};
 use crate::value::Setting;
 
 /// The JobFirst services: name, port and path. A name also selects its preset with a suffix such as `-quotas`.

@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use basic_agent_api_types::sinks::{SinkFormat, SinkMode};
+
 use crate::address::HealthPath;
 use crate::family::Family;
 use crate::hook::WebhookUrl;
 use crate::key::{Initial, Key, KeyId};
-use crate::sink::{self, SinkFormat, SinkMode, SinkSource, Text, TextMap};
+use crate::sink::{self, SinkSource, Text, TextMap};
 
 pub(crate) static SINKS: Family = Family {
     name: "sinks",

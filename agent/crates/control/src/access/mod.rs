@@ -10,9 +10,10 @@ pub use tokens::{Token, TokenError, Tokens};
 
 use std::time::Duration;
 
+use basic_agent_api_types::audit::AuditEntry;
 use serde_json::Value;
 
-use crate::operations::{Actor, AuditEntry, AuditLog};
+use crate::operations::{Actor, AuditLog};
 use crate::records::{Changes, RecordError};
 
 /// Keeps a cache current. A failed reload is retried, since it may hide a revocation.

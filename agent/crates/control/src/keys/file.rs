@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 
 use basic_membership::KeyId;
 use basic_membership::transport::keyring::KEYS_MAX;
+use basic_os::atomic::replace;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use basic_agent_config::PeerSecret;
-use basic_membership::replace::replace;
 
 use super::ring::{Adoption, InstalledKey, KeyRing};
 

@@ -10,6 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use basic_agent_api_types::audit::AuditEntry;
 use basic_balancer::AffinityKeys;
 use basic_membership::{Cluster, KeyId, Keyring, Member, MemberState, NodeId};
 
@@ -18,7 +19,7 @@ use serde_json::json;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
-use crate::operations::{Actor, AuditEntry, AuditLog};
+use crate::operations::{Actor, AuditLog};
 use crate::records::{Batch, RecordError, Records, System};
 use basic_agent_config::{PeerSecret, SecretError};
 use basic_agent_peer::{Credentials, PeerKeys};

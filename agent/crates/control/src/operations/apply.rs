@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::time::{Duration, UNIX_EPOCH};
 
+use basic_agent_api_types::audit::Order;
 use basic_membership::{Cluster, Identity, MemberState, NodeId};
 use basic_sync::model::PeerId;
 use basic_sync::net::Handle;
@@ -10,7 +11,7 @@ use futures_util::FutureExt;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
-use super::decision::{self, Kind, Misread, Order, RemovalOrder};
+use super::decision::{self, Kind, Misread, RemovalOrder};
 use super::subject;
 use crate::records::{RecordError, Records, System};
 

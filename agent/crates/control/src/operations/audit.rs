@@ -9,12 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub use basic_agent_api_types::audit::AuditEntry;
+use basic_agent_api_types::audit::{AuditEntry, Order};
 use basic_membership::NodeId;
 use serde_json::Value;
 use tracing::{info, warn};
 
-use super::decision::Order;
 use crate::records::{Batch, RecordError, Records, System};
 
 /// Maximum number of entries retained.

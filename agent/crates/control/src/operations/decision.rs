@@ -8,8 +8,7 @@ use basic_membership::{Directive, Directives, JoinMark, NodeId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub use basic_agent_api_types::audit::Order;
-pub use basic_agent_api_types::members::DecisionView;
+use basic_agent_api_types::audit::Order;
 
 /// The maximum weight, the same as for `[app] weight`.
 pub const WEIGHT_MAX: u32 = u16::MAX as u32;

@@ -4,6 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use basic_agent_api_types::audit::{AuditEntry, Order};
+use basic_agent_api_types::members::DecisionView;
 use basic_balancer::{Admission, Balancer};
 use basic_membership::{AnnouncedState, Cluster, Directive, MemberState, NodeId};
 use basic_sync::net::{Handle, WriteError};
@@ -14,9 +16,9 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::audit::{Actor, ActorError, AuditEntry, AuditLog};
+use super::audit::{Actor, ActorError, AuditLog};
 use super::conflict::{ConflictLatch, TwoNodes};
-use super::decision::{self, DecisionView, Kind, Order, RemovalOrder, WeightOrder};
+use super::decision::{self, Kind, RemovalOrder, WeightOrder};
 use super::subject::{self, NotFound, Subject};
 use crate::records::{Batch, RecordError, Records, System};
 

@@ -22,9 +22,8 @@ mod strategy;
 mod subject;
 
 pub use apply::Removed;
-pub use audit::{Actor, ActorError, AuditEntry, AuditLog};
+pub use audit::{Actor, ActorError, AuditLog};
 pub use conflict::{ConflictLatch, TwoNodes};
-pub use decision::DecisionView;
 pub use front::{Action, OperationError, Operations, Outcome, SoleCopies};
 pub use strategy::{Decided, Strategies, StrategyChoice, StrategyError, StrategyOrder};
 pub use strategy::{StrategyText, UnknownChoice};

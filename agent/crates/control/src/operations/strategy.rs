@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use basic_agent_api_types::audit::{AuditEntry, Order};
 use basic_balancer::{
     Balancer, HashKey, Preference, Routes, SpreadRule, Strategy, UnknownHashKey, UnknownPreference,
     UnknownStrategy,
@@ -17,8 +18,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tracing::{error, info, warn};
 
-use super::audit::{Actor, AuditEntry, AuditLog};
-use super::decision::Order;
+use super::audit::{Actor, AuditLog};
 use crate::records::{Batch, RecordError, Records, System};
 use basic_agent_config::{Printable, check_path};
 

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use basic_agent_api_types::audit::AuditEntry;
 use basic_balancer::{
     Admission, Balancer, Endpoint, EndpointId, HashKey, Preference, RouteConfig, Routes,
     SpreadRule, Strategy, Target,

@@ -32,7 +32,7 @@ pub use changes::{Changes, Updates};
 
 use changes::Signals;
 
-pub use basic_agent_api_types::RESERVED_PREFIX;
+use basic_agent_api_types::RESERVED_PREFIX;
 
 /// Number of documents read per page.
 const PAGE: usize = 500;

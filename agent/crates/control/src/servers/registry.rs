@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use basic_agent_api_types::audit::AuditEntry;
 use basic_membership::{Directives, JoinMark, MemberState, Members, NodeId};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -22,7 +23,7 @@ use super::registration::{Record, Registration};
 use super::server::{Server, Servers};
 use super::verdict::Verdict;
 use crate::operations::decision::{self, Kind};
-use crate::operations::{Actor, AuditEntry, AuditLog};
+use crate::operations::{Actor, AuditLog};
 use crate::os::dns::resolve;
 use crate::records::{Batch, RecordError, Records, System};
 use basic_agent_config::HostPort;

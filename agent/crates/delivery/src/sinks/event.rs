@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use basic_agent_config::sink::SinkMapping;
-use basic_agent_control::spans;
+use basic_agent_control::instrumentation::spans;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

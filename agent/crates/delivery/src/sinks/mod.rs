@@ -30,9 +30,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use basic_agent_config::Config;
 use basic_agent_config::sink::SinkSettings;
+use basic_agent_control::instrumentation::spans::DeliveryTracer;
 use basic_agent_control::operations::AuditLog;
 use basic_agent_control::records::{RecordError, Records};
-use basic_agent_control::spans::DeliveryTracer;
 use basic_agent_links::Links;
 use basic_membership::Cluster;
 use basic_sql::Database;

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basic_agent_config::sink::{SinkFormat, SinkSettings};
-use basic_agent_control::spans;
+use basic_agent_api_types::sinks::SinkFormat;
+use basic_agent_config::sink::SinkSettings;
+use basic_agent_control::instrumentation::spans;
 use basic_agent_http::{Url, escape};
 use bytes::Bytes;
 use http::Method;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use basic_agent_config::sink::{SinkSettings, SinkSource};
-use basic_agent_control::spans;
+use basic_agent_control::instrumentation::spans;
 use basic_sql::{Database, RowChange, RowChanges, TableCursor, TableReader};
 use basic_sync::model::{self, Collection, Key, VersionVector};
 use basic_sync::net::{Changes, Handle};

@@ -4,14 +4,14 @@ use std::fmt;
 
 use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::sinks::{SinkState, SinkStatus};
+use basic_agent_api_types::tasks::statistics::Statistics;
 use basic_agent_config::sink::SinkSettings;
-use basic_agent_control::monitor::{Encoder, Monitored};
+use basic_agent_control::instrumentation::{Encoder, Monitored};
 
 use super::ownership::{Offers, STANDBY};
 use super::store::{PROGRESS, Progress, STATUS, VERIFICATION};
 use super::target::FAILURE_THRESHOLD;
 use super::{Result, Sinks, now};
-use crate::sync_tasks::Statistics;
 
 /// A long `Retry-After` stalls a sink without opening its circuit.
 const STALLED_SECONDS: f64 = 30.0;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use basic_agent_config::sink::SinkSettings;
-use basic_agent_control::spans::DeliveryTracer;
+use basic_agent_control::instrumentation::spans::DeliveryTracer;
 use basic_agent_http::retry::{Failure, RetryPolicy};
 use basic_agent_http::{Client, Error, RequestBuilder, Url};
 use bytes::Bytes;

@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use basic_agent_api_types::tasks::Status;
+use basic_agent_http::retry::{Failure, RetryPolicy, jitter};
 use basic_sync::model::document::{Action, Revision};
 use basic_sync::model::{Dot, Key, Timestamp, Version};
 use basic_sync::net::WriteError;
@@ -15,8 +17,7 @@ use tracing::{info, warn};
 
 use super::confirm;
 use super::handle::Shared;
-use super::record::{Record, Status, moment};
-use super::retry::{Failure, RetryPolicy, jitter};
+use super::record::{Record, moment};
 use super::table::{Id, Job};
 use basic_agent_control::records::{Batch, RecordError, System};
 

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use basic_agent_api_types::tasks::TargetStatus;
+use basic_agent_http::retry::Failure;
 use basic_membership::NodeId;
 use basic_os::backoff::Backoff;
 use basic_sync::model::Dot;
@@ -10,8 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::handle::Shared;
 use super::progress::{self, Known, Progress};
-use super::record::{Record, TargetStatus, moment};
-use super::retry::Failure;
+use super::record::{Record, moment};
 
 /// Delay before the first status refresh. It doubles until it reaches the replica's own reporting
 /// interval.

@@ -5,6 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use basic_agent_api_types::tasks::statistics::Statistics;
+use basic_agent_api_types::tasks::{Counts, Status, Target, TaskView, Told};
 use basic_membership::{Cluster, NodeId};
 use basic_sync::model::document::Merge;
 use basic_sync::net::{Handle, WriteError};
@@ -14,11 +16,10 @@ use tokio::sync::Notify;
 use tracing::info;
 
 use super::attempt;
-use super::record::{Record, Status, Target, TaskView, Told, moment};
+use super::record::{Record, moment};
 use super::refusal::SubmitError;
 use super::runner;
-use super::statistics::Statistics;
-use super::table::{Counts, FINISHED_MAX, TaskTable};
+use super::table::{FINISHED_MAX, TaskTable};
 use super::targets;
 use super::task::{Task, new_id};
 use basic_agent_config::{CollectionSettings, Config, SyncConfig};

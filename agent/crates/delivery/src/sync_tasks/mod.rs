@@ -2,10 +2,10 @@
 //!
 //! A task is accepted once it is on the local disk, and is queued by priority. A worker writes its data as a
 //! replicated document and waits until each target has it on disk. The inputs are requests, the members and peer
-//! acknowledgements. The outputs are writes, one record per task in `agent.tasks`, and [`Statistics`].
+//! acknowledgements. The outputs are writes, one record per task in `agent.tasks`, and statistics.
 //!
 //! - [`task`]: request parsing. [`timestamp`]: its timestamps.
-//! - [`queue`]: ordering and capacity. [`retry`]: retry policy for any delivery. [`progress`]: the status of each
+//! - [`queue`]: ordering and capacity. [`progress`]: the status of each
 //!   target. [`table`]: the task table. These are pure.
 //! - [`record`]: the stored and displayed form. [`handle`]: submit and list. `refusal`: errors. `targets`: target
 //!   selection.
@@ -33,17 +33,11 @@ pub mod record;
 mod refusal;
 mod runner;
 pub mod table;
-use basic_agent_api_types::tasks::statistics;
 mod takeover;
 mod targets;
 pub mod task;
 pub mod timestamp;
 
-pub use basic_agent_http::retry;
 pub use handle::{Submitted, SyncTasks};
-pub use record::{Status, TaskView};
 pub use refusal::SubmitError;
-pub use statistics::{Statistics, TargetCounts};
 pub use task::{Task, TaskError};
-// Released paths.
-pub use {handle as front, progress as standing, table as board};

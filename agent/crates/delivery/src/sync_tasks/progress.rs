@@ -7,9 +7,6 @@
 use basic_membership::{Cluster, Member, MemberState, NodeId};
 use basic_sync::model::{Dot, PeerId};
 
-// The released name.
-pub use Progress as Standing;
-
 /// A target's progress towards confirming a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {

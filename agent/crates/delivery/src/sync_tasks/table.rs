@@ -10,15 +10,14 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_agent_api_types::tasks::statistics::Statistics;
+use basic_agent_api_types::tasks::{Counts, Status, Target, TargetStatus, TaskView};
 use basic_sync::model::{Dot, Key};
 
 use super::queue::{Full, Queue};
-use super::record::{Record, Status, Target, TargetStatus, TaskView};
-use super::statistics::Statistics;
+use super::record::Record;
 
-pub use entry::{Counts, Job};
-// The released name.
-pub use TaskTable as Board;
+pub use entry::Job;
 
 use entry::Entry;
 

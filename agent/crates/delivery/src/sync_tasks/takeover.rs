@@ -13,6 +13,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
+use basic_agent_api_types::tasks::Status;
 use basic_membership::{Cluster, Member, MemberState, NodeId};
 use basic_os::pace;
 use basic_sync::model::document::Revision;
@@ -25,7 +26,7 @@ use tracing::{info, warn};
 use super::attempt;
 use super::handle::Shared;
 use super::progress::Known;
-use super::record::{Record, Status, moment};
+use super::record::{Record, moment};
 use basic_agent_control::records::{Batch, RecordError, System};
 
 /// How often to check for removed nodes.

@@ -21,7 +21,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use basic_os::unit::Properties;
-pub use basic_os::unit::SAFETY_POLL;
+use basic_os::unit::SAFETY_POLL;
 use tracing::debug;
 
 /// The time for which an observation stays true.

@@ -69,7 +69,7 @@ fn keep_listening(signals: &watch::Sender<Signals>) {
         backoff = if was_connected {
             RETRY_MIN
         } else {
-            (2 * backoff).min(super::SAFETY_POLL)
+            (2 * backoff).min(basic_os::unit::SAFETY_POLL)
         };
         thread::sleep(backoff);
     }

@@ -37,7 +37,7 @@ const PROPERTIES: [&str; 5] = [
 /// How often the keeper checks that its agent still runs, and tries again after a failure.
 const TICK: Duration = Duration::from_secs(2);
 /// The kernel announces changes. This is for an announcement that is lost.
-const CHECK_INTERVAL: Duration = basic_agent_host::signals::SAFETY_POLL;
+const CHECK_INTERVAL: Duration = basic_os::unit::SAFETY_POLL;
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -9,9 +9,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use basic_agent_api_types::event_kind::Kind;
 use basic_membership::{Member, MemberState, Metadata, NodeId};
 
-use super::kind::Kind;
 use super::record::{Cause, CauseCode, Fact, text};
 use basic_agent_config::Printable;
 

@@ -2,9 +2,9 @@
 
 use std::time::SystemTime;
 
+use basic_agent_api_types::event_kind::Kind;
 use basic_membership::NodeId;
 
-use super::kind::Kind;
 use super::record::Record;
 
 /// Selects events. An unset field matches everything.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use basic_agent_api_types::event_kind::Kind;
 use basic_membership::{Identity, NodeId};
 
-use super::kind::Kind;
 use super::record::{Cause, CauseCode, Decision, Fact, Record, text};
 use basic_agent_control::operations::Action;
 

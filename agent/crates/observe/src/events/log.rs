@@ -1,8 +1,8 @@
 //! Writes one structured log line per event.
 
+use basic_agent_api_types::event_kind::Kind;
 use tracing::{debug, error, info, warn};
 
-use super::kind::Kind;
 use super::record::Record;
 
 /// Logs an event at the level of its kind.

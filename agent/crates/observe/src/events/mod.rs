@@ -5,7 +5,7 @@
 //! [`Journal`], one log line and, if configured, one delivery to the [`Hooks`]. Every node records its own
 //! observations, which may differ in content or order, so each record names its observer.
 //!
-//! - [`record`], [`kind`]: the stored types. [`filter`]: selection.
+//! - [`record`]: the stored type. [`filter`]: selection.
 //! - `transition`, `announced`, `servers`, `decisions`, `lifecycle`: the sources, as pure functions.
 //! - [`journal`]: in order, numbered, bounded, on disk, readable from any retained position.
 //! - [`hooks`]: a command and a webhook.
@@ -32,15 +32,14 @@ use std::time::{Duration, SystemTime};
 
 use basic_membership::{Cluster, Identity, NodeId};
 
+use basic_agent_api_types::event_kind::Kind;
 use basic_agent_config::EventsConfig;
 use basic_agent_control::records::Records;
 use decisions::Decisions;
 
-pub use basic_agent_api_types::event_kind as kind;
 pub use filter::Filter;
 pub use hooks::{HookStatus, Hooks, TlsError};
 pub use journal::{Journal, JournalStatus, ReadError};
-pub use kind::Kind;
 pub use lifecycle::{Removal, StopReason};
 pub use record::{EventId, Fact, Record};
 

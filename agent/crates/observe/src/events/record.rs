@@ -9,10 +9,9 @@ use std::num::ParseIntError;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
+use basic_agent_api_types::event_kind::Kind;
 use basic_membership::{Incarnation, MemberState, NodeId};
 use serde::{Deserialize, Serialize};
-
-use super::kind::Kind;
 
 /// Maximum length of text copied from an external source, in characters.
 const TEXT_MAX: usize = 300;

@@ -2,17 +2,17 @@
 
 use std::time::SystemTime;
 
+use basic_agent_api_types::audit::AuditEntry;
+use basic_agent_api_types::event_kind::Kind;
 use basic_membership::{Cluster, EventStream, Lagged, MemberState};
 use tokio::sync::watch;
 use tracing::warn;
 
 use super::announced::Announced;
 use super::decisions::Decisions;
-use super::kind::Kind;
 use super::record::{Cause, CauseCode, Fact};
 use super::servers::Verdicts;
 use super::{Events, transition};
-use basic_agent_control::operations::AuditEntry;
 use basic_agent_control::records::{RecordError, Records, System};
 use basic_agent_control::servers::Verdict;
 

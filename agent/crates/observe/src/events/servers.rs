@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
+use basic_agent_api_types::event_kind::Kind;
 use basic_membership::NodeId;
 
-use super::kind::Kind;
 use super::record::{Cause, CauseCode, Fact, text};
 use basic_agent_control::servers::Verdict;
 

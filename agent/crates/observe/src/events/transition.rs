@@ -3,9 +3,9 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use basic_agent_api_types::event_kind::Kind;
 use basic_membership::{Event, EventKind, MemberState};
 
-use super::kind::Kind;
 use super::record::{Cause, CauseCode, Fact, millis, phi, text};
 
 /// Converts a membership event. Returns `None` for a metadata change, which `announced` reports in

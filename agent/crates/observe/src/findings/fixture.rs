@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use basic_agent_api_types::audit::Order;
 use basic_agent_control::health::LocalHealth;
 use basic_balancer::probe::AppState;
 use basic_balancer::{Admission, Endpoint, EndpointId, EndpointSnapshot, Target};
@@ -21,7 +22,6 @@ use crate::events::{EventId, HookStatus, JournalStatus};
 use basic_agent_config::{Config, Sources};
 use basic_agent_control::clock::OwnClockAhead;
 use basic_agent_control::operations::TwoNodes;
-use basic_agent_control::operations::decision::Order;
 use basic_agent_control::os::resources::{DiskSpace, OpenFiles};
 use basic_agent_control::scrub::Scrubbed;
 use basic_agent_control::servers::Server;

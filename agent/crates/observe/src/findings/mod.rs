@@ -26,6 +26,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
+use basic_agent_api_types::audit::Order;
 use basic_agent_api_types::finding::{Finding, Kind, Severity};
 use basic_agent_control::health::LocalHealth;
 use basic_balancer::EndpointSnapshot;
@@ -42,7 +43,6 @@ use basic_agent_api_types::rfc3339;
 use basic_agent_config::Config;
 use basic_agent_control::clock::OwnClockAhead;
 use basic_agent_control::operations::TwoNodes;
-use basic_agent_control::operations::decision::Order;
 use basic_agent_control::os::resources::{DiskSpace, OpenFiles};
 use basic_agent_control::scrub::Scrubbed;
 use basic_agent_control::servers::Server;

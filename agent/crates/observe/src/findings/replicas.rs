@@ -299,7 +299,7 @@ mod tests {
 
     use super::super::fixture::{Fixture, now};
     use super::*;
-    use basic_agent_control::operations::decision::Order;
+    use basic_agent_api_types::audit::Order;
 
     fn peer(trust: Trust) -> PeerStatus {
         PeerStatus {

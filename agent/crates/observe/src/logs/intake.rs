@@ -79,7 +79,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::logs::Lines;
+    use basic_os::lines::Lines;
 
     #[test]
     fn a_flood_is_counted_and_leaves_space_for_the_agent() {

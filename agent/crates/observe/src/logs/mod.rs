@@ -30,7 +30,6 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::fan_out;
-pub use basic_os::lines::Lines;
 pub use clean::redact;
 pub(crate) use intake::OwnLines;
 pub use intake::append;

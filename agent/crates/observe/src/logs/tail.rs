@@ -10,11 +10,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use basic_os::atomic::replace_unsynced;
+use basic_os::lines::Lines;
 use basic_os::paths;
 use serde::{Deserialize, Serialize};
 use wildmatch::WildMatch;
-
-use super::Lines;
 
 const FILES_MAX: usize = 256;
 /// The most that is read from one file in one poll.

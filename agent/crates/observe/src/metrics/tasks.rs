@@ -6,9 +6,9 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use crate::monitor::Sources;
+use basic_agent_api_types::tasks::Counts;
+use basic_agent_api_types::tasks::statistics::Statistics;
 use basic_agent_control::instrumentation::Encoder;
-use basic_agent_delivery::sync_tasks::Statistics;
-use basic_agent_delivery::sync_tasks::board::Counts;
 
 #[derive(Debug)]
 pub(super) struct Tasks {

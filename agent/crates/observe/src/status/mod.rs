@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 
+use basic_agent_api_types::audit::Order;
 use basic_agent_api_types::candidacy::{self, ConditionKind, Duty, NodeCondition};
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::status::{self, App, Peer, Replication, Status};
 use basic_agent_api_types::{duration_ms, rfc3339};
-use basic_agent_control::operations::decision::Order;
 use basic_agent_control::os::resources::{DiskSpace, OpenFiles};
 use basic_agent_control::records::System;
 use basic_membership::{AnnouncedState, Member};

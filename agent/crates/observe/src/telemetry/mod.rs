@@ -78,38 +78,7 @@ where
 
 fn filter(level: &LogFilter) -> EnvFilter {
     // The directives were parsed when the configuration was read, so none is lost here.
-    EnvFilter::builder().parse_lossy(directives(level.as_str()))
-}
-
-/// Translates public paths such as `basic_agent::api` to the crates in which their events originate.
-fn directives(level: &str) -> String {
-    const MOVED: [(&str, &str); 17] = [
-        ("wiring::clock", "control::clock"),
-        ("wiring::scrub", "control::scrub"),
-        ("wiring", "wiring"),
-        ("api", "api"),
-        ("cli", "cli"),
-        ("config", "config"),
-        ("peer_port", "peer"),
-        ("keys", "control::keys"),
-        ("names", "control::os::dns"),
-        ("operations", "control::operations"),
-        ("records", "control::records"),
-        ("servers", "control::servers"),
-        ("sessions", "control::sessions"),
-        ("sync_tasks", "delivery::sync_tasks"),
-        ("events", "observe::events"),
-        ("telemetry", "observe::telemetry"),
-        ("tasks", "wiring::tasks"),
-    ];
-    MOVED
-        .iter()
-        .fold(level.to_owned(), |text, (public, actual)| {
-            text.replace(
-                &format!("basic_agent::{public}"),
-                &format!("basic_agent_{actual}"),
-            )
-        })
+    EnvFilter::builder().parse_lossy(level.as_str())
 }
 
 #[cfg(test)]
@@ -211,13 +180,9 @@ mod tests {
     }
 
     #[test]
-    fn a_directive_may_name_a_public_path() {
-        for level in ["off,basic_agent=debug", "off,basic_agent::telemetry=debug"] {
-            assert!(
-                lines(&[("--log-level", level)], || tracing::debug!("wanted")).contains("wanted"),
-                "{level}"
-            );
-        }
+    fn one_directive_covers_all_crates_of_the_agent() {
+        let flags = [("--log-level", "off,basic_agent=debug")];
+        assert!(lines(&flags, || tracing::debug!("wanted")).contains("wanted"));
     }
 
     #[test]

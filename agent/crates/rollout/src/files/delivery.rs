@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::files::ListenerKind;
+use basic_agent_api_types::files::{FileId, ListenerKind};
 use basic_agent_config::{CommandLine, FileSettings, ReloadSignal};
 use basic_agent_control::os::subprocess::CommandHook;
 use basic_balancer::probe::{AppState, Probe, ProbeConfig, ProbeHandle};
@@ -24,7 +24,7 @@ use tracing::{info, warn};
 use super::follow::witness;
 use super::order::{self, REPEATS_MAX, Turn};
 use super::swap::Swap;
-use super::{FileId, Files, Follower, Phase, Released};
+use super::{Files, Follower, Phase, Released};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a waiting node asks the others for their progress.

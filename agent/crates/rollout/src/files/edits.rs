@@ -5,12 +5,12 @@
 
 use std::path::PathBuf;
 
-use basic_agent_api_types::files::Audience;
+use basic_agent_api_types::files::{Audience, FileId};
 use basic_agent_control::operations::Actor;
 use tracing::info;
 
 use super::swap::Swap;
-use super::{Draft, FileError, FileId, Files, Precondition};
+use super::{Draft, FileError, Files, Precondition};
 
 /// A delivered file whose edit could not become a version.
 #[derive(Debug, thiserror::Error)]

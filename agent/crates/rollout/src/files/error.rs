@@ -1,9 +1,10 @@
 //! Why an operation on a shared file failed.
 
+use basic_agent_api_types::files::FileId;
 use basic_agent_control::keys::data::DataKeyError;
 use basic_agent_control::records::RecordError;
 
-use super::{FileId, SyntaxError};
+use super::SyntaxError;
 
 /// A failed operation. Unless the store failed, nothing has changed.
 #[derive(Debug, thiserror::Error)]

@@ -5,7 +5,9 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_api_types::files::{FileListener, FileListeners, ListenerKind, ListenerState};
+use basic_agent_api_types::files::{
+    FileId, FileListener, FileListeners, ListenerKind, ListenerState,
+};
 use basic_membership::MemberState;
 use basic_sync::model::Collection;
 use slab::Slab;
@@ -15,7 +17,7 @@ use tracing::warn;
 
 use super::history::number;
 use super::order::{self, Witness};
-use super::{CALL_TIMEOUT, FileError, FileId, Files, Phase, Released, VERSIONS};
+use super::{CALL_TIMEOUT, FileError, Files, Phase, Released, VERSIONS};
 
 pub(super) const LISTENERS: &str = "config.listeners";
 /// Time until something that could not be read is read again.

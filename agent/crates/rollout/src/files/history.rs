@@ -1,9 +1,9 @@
 //! Derives a file's state from its versions. Nodes that have the same versions reach the same
 //! result.
 
-use basic_agent_api_types::files::{FileStatus, FileVersion, ReleaseState};
+use basic_agent_api_types::files::{FileId, FileStatus, FileVersion, ReleaseState};
 
-use super::{FileError, FileId};
+use super::FileError;
 
 /// Versions retained per file.
 const VERSIONS_MAX: usize = 50;

@@ -35,7 +35,7 @@ use rustix::process::Signal;
 use tokio::sync::Notify;
 use tokio::sync::{Mutex, watch};
 
-pub use basic_agent_api_types::files::FileId;
+use basic_agent_api_types::files::FileId;
 pub use delivery::Delivery;
 pub use delivery::{Restart, RestartFailure};
 pub use edits::EditError;

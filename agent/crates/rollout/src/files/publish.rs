@@ -4,11 +4,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use basic_agent_api_types::audit::AuditEntry;
 use basic_agent_api_types::files::{
-    Audience, FileDiff, FileFormat, FileVersion, MASK, PREVIOUS, ReleaseState,
+    Audience, FileDiff, FileFormat, FileId, FileVersion, MASK, PREVIOUS, ReleaseState,
 };
 use basic_agent_control::keys::data::Encrypted;
-use basic_agent_control::operations::{Actor, AuditEntry};
+use basic_agent_control::operations::Actor;
 use basic_agent_control::owner;
 use basic_agent_control::records::{Batch, RecordError};
 use basic_sync::net::WriteError;
@@ -19,7 +20,7 @@ use tokio::sync::MutexGuard;
 
 use super::history::History;
 use super::read::Content;
-use super::{CALL_TIMEOUT, CONTENTS, FileError, FileId, Files, VERSIONS, syntax};
+use super::{CALL_TIMEOUT, CONTENTS, FileError, Files, VERSIONS, syntax};
 
 pub(super) const CLAIM: &str = "config.claim";
 /// How long a version number stays reserved for a writer that never uses it.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use basic_agent_api_types::files::{
-    FileDiff, FileFormat, FileHistory, FileList, FileStatus, FileVersion, MASK, PREVIOUS,
+    FileDiff, FileFormat, FileHistory, FileId, FileList, FileStatus, FileVersion, MASK, PREVIOUS,
 };
 use basic_agent_control::keys::data::Encrypted;
 use basic_agent_control::records::RecordError;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use similar::TextDiff;
 
 use super::history::History;
-use super::{CONTENTS, FileError, FileId, Files, VERSIONS};
+use super::{CONTENTS, FileError, Files, VERSIONS};
 
 /// After this time a diff is completed coarsely.
 const DIFF_TIME_MAX: Duration = Duration::from_millis(200);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::{ServiceKind, ServiceProcess};
 use basic_agent_api_types::condition::{Condition, Observer, SERVICES_METHOD};
-use basic_agent_api_types::files::{Audience, FileVersion, ReleaseAction, ReleaseState};
+use basic_agent_api_types::files::{Audience, FileId, FileVersion, ReleaseAction, ReleaseState};
 use basic_agent_control::operations::Actor;
 use basic_agent_control::owner;
 use basic_agent_control::records::{Batch, RecordError};
@@ -16,7 +16,7 @@ use basic_balancer::Balancer;
 use basic_membership::Hold;
 use tracing::warn;
 
-use super::{CALL_TIMEOUT, FileError, FileId, Files};
+use super::{CALL_TIMEOUT, FileError, Files};
 use crate::responses::{Baseline, Responses};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);

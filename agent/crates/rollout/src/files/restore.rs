@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use basic_agent_api_types::files::{FileRestore, FileVersion, ReleaseAction, ReleaseState};
+use basic_agent_api_types::files::{FileId, FileRestore, FileVersion, ReleaseAction, ReleaseState};
 use basic_agent_control::keys::SealedSecret;
 use basic_agent_control::keys::data::DATA_KEYS;
 use basic_agent_control::operations::Actor;
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::history::History;
 use super::read::Content;
-use super::{CONTENTS, FileError, FileId, Files, Precondition, VERSIONS};
+use super::{CONTENTS, FileError, Files, Precondition, VERSIONS};
 
 impl Files {
     /// Carries out one step. Repeating it is harmless.

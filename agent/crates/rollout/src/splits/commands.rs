@@ -1,7 +1,8 @@
 //! Changes to the split, by operators and by the driver. Each is stored together with its audit entry.
 
+use basic_agent_api_types::audit::AuditEntry;
 use basic_agent_api_types::migration::{MigrationStart, MigrationSwitch};
-use basic_agent_control::operations::{Actor, AuditEntry};
+use basic_agent_control::operations::Actor;
 use basic_agent_control::records::{Batch, RecordError};
 use serde::de::IgnoredAny;
 use serde_json::json;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use basic_agent_api_types::tasks::{Status, TaskView};
 use basic_sync::model::{Dot, Key};
 
 use super::super::queue::Queue;
-use super::super::record::{Record, Status, TaskView};
-pub use basic_agent_api_types::tasks::Counts;
+use super::super::record::Record;
 
 #[derive(Debug, Clone)]
 pub(super) struct Entry {

@@ -1,8 +1,8 @@
 //! A task's lifecycle in the task table.
 
+use basic_agent_api_types::tasks::Told;
 use basic_sync::model::{Collection, Epoch, Origin, ReplicaId};
 
-use super::super::record::Told;
 use super::*;
 
 const AT: &str = "2026-01-01T00:00:00.000Z";

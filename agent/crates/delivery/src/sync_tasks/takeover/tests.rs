@@ -1,5 +1,6 @@
 //! A one-node cluster with tasks left by a removed node.
 
+use basic_agent_api_types::tasks::Counts;
 use basic_membership::{Directive, JoinMark};
 use basic_sync::model::document::Action;
 use basic_sync::protocol::Operation;
@@ -7,7 +8,6 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::sync_tasks::SyncTasks;
-use crate::sync_tasks::table::Counts;
 use crate::sync_tasks::table::tests::record;
 use basic_agent_config::{Config, Sources};
 use basic_agent_control::records::Records;

@@ -21,12 +21,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_agent_api_types::event_kind::Kind;
 use basic_membership::{Cluster, Incarnation, Member, MemberState, NodeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
-use super::kind::Kind;
 use super::record::Record;
 use basic_agent_config::{EventsConfig, HooksOn};
 

@@ -4,10 +4,10 @@ use std::fs;
 use std::io::Write as _;
 use std::path::PathBuf;
 
+use basic_agent_api_types::event_kind::Kind;
 use tempfile::TempDir;
 
 use super::*;
-use crate::events::kind::Kind;
 use crate::events::record::{Cause, CauseCode};
 
 const START: u64 = 1_000_000;

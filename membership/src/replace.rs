@@ -1,3 +1,0 @@
-//! Atomically replaces a small private file.
-
-pub use basic_os::atomic::replace;
