@@ -93,6 +93,7 @@ impl OpenedSite {
         let acme = Acme::open(
             self.config,
             opened,
+            self.ports.with_site(&settings.public),
             cluster.clone(),
             records,
             rpc,
@@ -111,7 +112,6 @@ impl OpenedSite {
             }),
         };
         let web_server = ServerWatch::open(settings, presenter);
-        acme.serve_on(self.ports.with_site(&settings.public));
         tasks.spawn("certificates", acme.clone().follow());
         let ordering = acme.clone().run();
         tasks.spawn("certificate orders", async move {

@@ -59,12 +59,19 @@ impl Acme {
 
     /// `None` on a witness.
     fn check(&self, host: &HostChecks) -> Option<Checked> {
-        let ports = self.ports.get().filter(|ports| !ports.is_witness)?;
+        if self.ports.is_witness {
+            return None;
+        }
         let obstacle = |address| Some(explain(address, &try_bind(address).err()?, host));
         Some(Checked {
             directory: self.config.directory.clone(),
             settings: self.check_settings(host).err(),
-            ports: ports.closed().into_iter().filter_map(obstacle).collect(),
+            ports: self
+                .ports
+                .closed()
+                .into_iter()
+                .filter_map(obstacle)
+                .collect(),
         })
     }
 

@@ -135,7 +135,7 @@ impl Acme {
         }
         self.load();
         if is_added {
-            self.ports.get()?.error()
+            self.ports.error()
         } else {
             let text = "it still serves the domain, which is in its [proxy] domains";
             self.has(&domain).then(|| text.to_owned())

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_api_types::{millis, rfc3339_of_ms};
@@ -52,8 +52,7 @@ pub struct Acme {
     pub(crate) resolver: Arc<Resolver>,
     pub(crate) store: Store,
     pub(crate) this: Weak<Self>,
-    /// Without them, the node has only the domains of its settings.
-    pub(crate) ports: OnceLock<PublicPorts>,
+    pub(crate) ports: PublicPorts,
     pub(crate) survey: Mutex<Survey>,
     /// By domain.
     pub(crate) advice: Mutex<HashMap<String, Advice>>,
@@ -84,10 +83,12 @@ struct Standing {
 }
 
 impl Acme {
-    /// Serves the stored certificates from now on. The caller spawns [`Acme::follow`] and [`Acme::run`].
+    /// Serves the stored certificates on `ports` from now on, also for the domains that are added to the cluster. The
+    /// caller spawns [`Acme::follow`] and [`Acme::run`].
     pub fn open(
         config: HttpsConfig,
         (authority, resolver): (Authority, Arc<Resolver>),
+        ports: PublicPorts,
         cluster: Cluster,
         records: Records,
         rpc: Rpc,
@@ -95,7 +96,7 @@ impl Acme {
     ) -> Arc<Self> {
         let acme = Arc::new_cyclic(|this| Self {
             this: this.clone(),
-            ports: OnceLock::new(),
+            ports,
             survey: Mutex::default(),
             advice: Mutex::default(),
             added: watch::Sender::default(),
@@ -139,18 +140,12 @@ impl Acme {
                     Ok(acme.await_domain(domain, is_added).await)
                 }
             });
-        acme
-    }
-
-    /// Serves HTTPS on `ports`, also for the domains that are added to the cluster.
-    pub fn serve_on(&self, ports: PublicPorts) {
-        self.ports.get_or_init(|| ports);
-        self.load();
-        let weak = self.this.clone();
-        self.rpc.handle(SERVED, move |(): ()| {
+        let weak = Arc::downgrade(&acme);
+        acme.rpc.handle(SERVED, move |(): ()| {
             let served = weak.upgrade().and_then(|acme| acme.served());
             async move { Ok(served) }
         });
+        acme
     }
 
     /// Serves each certificate as it arrives. Never returns.
@@ -296,8 +291,7 @@ impl Acme {
     pub(crate) fn load(&self) {
         // Held throughout, so that an earlier call cannot undo a later one.
         let mut loaded = self.loaded.lock();
-        let ports = self.ports.get();
-        if ports.is_some_and(|ports| !ports.is_witness) {
+        if !self.ports.is_witness {
             match self.store.added() {
                 Ok(added) => drop(self.added.send_replace(added)),
                 Err(error) => warn!(
@@ -319,9 +313,7 @@ impl Acme {
                 loaded.insert(domain.clone(), served);
             }
         }
-        if let Some(ports) = ports {
-            ports.apply(self, !domains.is_empty());
-        }
+        self.ports.apply(self, !domains.is_empty());
     }
 
     fn serve(&self, domain: &str, issued: Issued) -> Result<Issued, String> {

@@ -187,11 +187,7 @@ impl Monitored for Certificates {
             for domain in acme.domains() {
                 findings.extend(acme.survey.lock().findings(&domain));
             }
-            let closed = acme
-                .ports
-                .get()
-                .into_iter()
-                .flat_map(|it| it.closed_for_site());
+            let closed = acme.ports.closed_for_site().into_iter();
             findings.extend(closed.map(|(port, cause)| {
                 let node = &self.node;
                 Finding::error(

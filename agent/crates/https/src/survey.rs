@@ -91,10 +91,9 @@ impl Acme {
     pub(crate) fn served(&self) -> Option<Served> {
         // The records may be ahead of the task that follows them.
         self.load();
-        let ports = self.ports.get();
-        (!ports.is_some_and(|ports| ports.is_witness)).then(|| Served {
+        (!self.ports.is_witness).then(|| Served {
             domains: self.domains(),
-            error: ports.and_then(|ports| ports.error()),
+            error: self.ports.error(),
         })
     }
 

@@ -8,7 +8,7 @@ use basic_os::account::Account;
 use basic_os::paths::{self, Owner};
 use basic_os::process::User;
 
-/// The settings that name it cannot be reloaded, and the released types that need it have no place for it.
+/// The settings that name it cannot be reloaded, so it is one value for the whole process.
 static APP: OnceLock<App> = OnceLock::new();
 
 struct App {
