@@ -442,9 +442,8 @@ impl Apps {
         }
         // By now the peers know, and do not send these connections' clients back here.
         let context = &self.supervisor.context;
-        if node == context.node
-            && context.reloaded(|settings| settings.public.is_passthrough()) == Some(true)
-        {
+        let is_passthrough = context.settings.borrow().public.is_passthrough();
+        if node == context.node && is_passthrough {
             drop(context.forwarded.drain().await);
         }
     }

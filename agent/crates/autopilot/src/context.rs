@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use basic_agent_api_types::candidacy::NodeCondition;
 use basic_agent_compose::Compose;
-use basic_agent_config::Loaded;
 use basic_agent_config::WITNESS_LABEL;
 use basic_agent_config::{Config, LaunchConfig, Settings};
 use basic_agent_control::conditions::Conditions;
@@ -33,10 +32,8 @@ pub(crate) struct Context {
     pub(crate) node: String,
     pub(crate) launch: LaunchConfig,
     pub(crate) app: Target,
-    /// The health check can be reloaded.
+    /// The settings in force, which change on reload.
     pub(crate) settings: watch::Receiver<Arc<Config>>,
-    /// So can the timeouts. The released constructor lacks this, so the rollouts set it late.
-    pub(crate) loaded: OnceLock<watch::Receiver<Loaded>>,
     /// Those of the shared file, or `None` while that is missing.
     pub(crate) shared_variables: watch::Sender<Option<Variables>>,
     pub(crate) user: Option<User>,
@@ -82,9 +79,6 @@ pub struct Surroundings {
     /// `[app] environment_file`, and its variables at the agent's start.
     environment_file: Option<PathBuf>,
     variables: Variables,
-    start_timeout: Duration,
-    trial_timeout: Option<Duration>,
-    busy_timeout: Duration,
 }
 
 impl Surroundings {
@@ -98,9 +92,6 @@ impl Surroundings {
             directory: process.working_dir.clone(),
             environment_file: process.environment_file.clone(),
             variables: variables.transpose()?.unwrap_or_default(),
-            start_timeout: process.start_timeout,
-            trial_timeout: process.trial_timeout,
-            busy_timeout: process.busy_timeout,
         })
     }
 }
@@ -126,28 +117,20 @@ impl Context {
     }
 
     pub(crate) fn start_timeout(&self) -> Duration {
-        self.reloaded(|settings| settings.process.start_timeout)
-            .unwrap_or(self.surroundings.start_timeout)
+        self.settings.borrow().process.start_timeout
     }
 
     /// Whether the site's ports lead through the agent to a web server.
     pub(crate) fn has_web_server(&self) -> bool {
-        self.reloaded(|settings| settings.public.server.is_some()) == Some(true)
+        self.settings.borrow().public.server.is_some()
     }
 
     pub(crate) fn trial_timeout(&self) -> Option<Duration> {
-        self.reloaded(|settings| settings.process.trial_timeout)
-            .unwrap_or(self.surroundings.trial_timeout)
+        self.settings.borrow().process.trial_timeout
     }
 
     pub(crate) fn busy_timeout(&self) -> Duration {
-        self.reloaded(|settings| settings.process.busy_timeout)
-            .unwrap_or(self.surroundings.busy_timeout)
-    }
-
-    /// A setting as it is in force, if this agent reloads its settings.
-    pub(crate) fn reloaded<T>(&self, read: impl FnOnce(&Config) -> T) -> Option<T> {
-        Some(read(&self.loaded.get()?.borrow().config))
+        self.settings.borrow().process.busy_timeout
     }
 
     /// The app's user, directory and stop timeout, without a lease.

@@ -337,17 +337,13 @@ impl Placement {
     /// With the app on the writer, this does not wait: there the former writer's update follows every release's handover.
     async fn await_updates_of_shared_code(&self) {
         let context = &self.supervisor.context;
-        let is_shared = context.reloaded(|settings| {
-            let has_code = |directory| {
-                settings
-                    .process
-                    .working_dir
-                    .as_ref()
-                    .is_none_or(|code| code.starts_with(directory))
-            };
-            settings.directories.paths.values().any(has_code)
-        });
-        if is_shared != Some(true) || context.is_app_on_writer() {
+        let settings = context.settings.borrow().clone();
+        let has_code = |directory| {
+            let code = settings.process.working_dir.as_ref();
+            code.is_none_or(|code| code.starts_with(directory))
+        };
+        let is_shared = settings.directories.paths.values().any(has_code);
+        if !is_shared || context.is_app_on_writer() {
             return;
         }
         let mut members = self.cluster.watch();

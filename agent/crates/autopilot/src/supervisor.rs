@@ -60,7 +60,7 @@ const LEASED_UNITS: &str = "leased-units";
 /// What a supervisor is built from.
 #[derive(Debug)]
 pub struct Parts {
-    /// The settings in force, whose health check can be reloaded.
+    /// The settings in force, which change on reload.
     pub reloaded: watch::Receiver<Arc<Config>>,
     /// Where the app listens.
     pub app: Target,
@@ -115,7 +115,6 @@ impl Supervisor {
             user: parts.user,
             surroundings: parts.surroundings,
             lease: OnceLock::new(),
-            loaded: OnceLock::new(),
             is_app_on_writer: settings.run_on == RunOn::Writer,
             proxies: OnceLock::new(),
             withdrawal: watch::Sender::new(None),

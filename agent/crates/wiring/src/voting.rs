@@ -6,8 +6,8 @@ use std::path::{PathBuf, absolute};
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
-use basic_agent_config::Settings;
 use basic_agent_api_types::millis;
+use basic_agent_config::Settings;
 use basic_agent_control::operations::apply::removed_names;
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;

@@ -83,7 +83,6 @@ impl Rollouts {
             file_baseline: parking_lot::Mutex::default(),
             settings_failure: tokio::sync::Mutex::default(),
         });
-        let _ = this.context().loaded.set(this.parts.reloader.loaded());
         this.serve_turns();
         this
     }

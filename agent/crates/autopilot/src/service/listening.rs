@@ -177,9 +177,8 @@ impl Service {
     }
 
     fn remove_dismissed(&self, ports: &mut BTreeSet<u16>) {
-        self.context.reloaded(|settings| {
-            ports.retain(|port| !settings.dismiss.contains(&format!("port:{port}")));
-        });
+        let settings = self.context.settings.borrow();
+        ports.retain(|port| !settings.dismiss.contains(&format!("port:{port}")));
     }
 
     /// A store that cannot be read has a finding of its own. The service is then ready once it runs.
