@@ -91,10 +91,7 @@ pub(super) fn start(
         context.audit.clone(),
     );
     let deployments = context.deployments.clone();
-    tasks.spawn(
-        "alerts",
-        alerts.clone().run_with(move || deployments.failures()),
-    );
+    tasks.spawn("alerts", alerts.clone().run(move || deployments.failures()));
     features.monitored.push(Arc::new(alerts.clone()));
     features.routes.push(api::alerts::routes(alerts));
 

@@ -111,12 +111,9 @@ impl Alerts {
     }
 
     /// Evaluates the rules and notifies the receivers for as long as the agent runs.
-    pub async fn run(self) {
-        self.run_with(Vec::new).await;
-    }
-
-    /// Like [`Alerts::run`]. `notices` returns what people should hear of although nothing is wrong with the cluster now.
-    pub async fn run_with(self, notices: impl Fn() -> Vec<Finding>) {
+    ///
+    /// `notices` returns what people should hear of although nothing is wrong with the cluster now.
+    pub async fn run(self, notices: impl Fn() -> Vec<Finding>) {
         let evaluating = async {
             let (mut evaluator, mut rates) =
                 (rules::Evaluator::default(), thresholds::Rates::default());
