@@ -17,12 +17,14 @@
 //! - `clock`: refuses writes while this node's clock is ahead.
 //!
 //! Interfaces that these features share with the crates above this one:
+//! - `checks`: the rules that `status`, `doctor` and the set-up share.
 //! - `instrumentation`: how a feature reports findings, metrics and trace spans.
 //! - `os`: DNS, host resources and subprocesses.
 //!
 //! The HTTP handlers are not here: the `api` crate calls into these modules.
 
 pub mod access;
+pub mod checks;
 pub mod clock;
 pub mod conditions;
 pub mod generation;

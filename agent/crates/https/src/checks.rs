@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use basic_agent_control::checks::port_holder_command;
 use basic_os::causes::with_causes;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
@@ -102,7 +103,8 @@ fn explain(address: SocketAddr, error: &io::Error, host: &HostChecks) -> String 
                 format!("port {port} is held by {program} (process {pid}). {advice}")
             }
             None => format!(
-                "port {port} is held by a process that the agent cannot see; `sudo ss -ltnp 'sport = :{port}'` names it"
+                "port {port} is held by a process that the agent cannot see; `{}` names it",
+                port_holder_command(port)
             ),
         },
         io::ErrorKind::PermissionDenied => format!(

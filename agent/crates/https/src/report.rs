@@ -9,6 +9,7 @@ use std::time::SystemTime;
 use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::https::{CertificateList, CertificateStatus};
 use basic_agent_api_types::{millis, rfc3339, rfc3339_of_ms};
+use basic_agent_control::checks;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_peer::Validity;
 use basic_balancer::ServerTls;
@@ -144,15 +145,8 @@ impl Entry {
     }
 
     fn expiry_finding(&self, node: &str, now: SystemTime) -> Option<Finding> {
-        let validity = self.validity.filter(|it| it.is_expiring(now))?;
-        let name = &self.name;
-        let time = rfc3339(validity.not_after);
-        let fact = |verb| format!("the certificate for {name} {verb} at {time}");
-        let finding = if validity.has_expired(now) {
-            Finding::error(Kind::CertificateExpired, fact("expired"))
-        } else {
-            Finding::warning(Kind::CertificateExpiring, fact("expires"))
-        };
+        let certificate = format!("the certificate for {}", self.name);
+        let finding = checks::certificate_expiry(&certificate, self.validity?, now)?;
         Some(match self.next_order {
             Some(_) => finding
                 .cause(
@@ -161,10 +155,7 @@ impl Entry {
                         .unwrap_or("its renewal has not finished"),
                 )
                 .next("`basic-agent certificates` shows the next attempt"),
-            None => finding
-                .about(node)
-                .cause("no newer certificate has been loaded from its file")
-                .next("replace the certificate and its key; the agent reloads them"),
+            None => finding.about(node),
         })
     }
 }
@@ -190,17 +181,10 @@ impl Monitored for Certificates {
             let closed = acme.ports.closed_for_site().into_iter();
             findings.extend(closed.map(|(port, cause)| {
                 let node = &self.node;
-                Finding::error(
-                    Kind::PortTaken,
-                    format!("the proxy on {node} cannot serve the site's port {port}"),
-                )
-                .about(node)
-                .subject(format!("port {port}"))
-                .cause(cause)
-                .evidence(format!(
-                    "`sudo ss -ltnp 'sport = :{port}'` on that host names the program that has it"
-                ))
-                .next("stop that program. The agent keeps trying")
+                let fact = format!("the proxy on {node} cannot serve the site's port {port}");
+                checks::port_taken(node, port, fact)
+                    .cause(cause)
+                    .next("stop that program. The agent keeps trying")
             }));
         }
         findings

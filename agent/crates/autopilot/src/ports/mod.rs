@@ -25,9 +25,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use basic_agent_api_types::finding::{Finding, Kind};
+use basic_agent_api_types::finding::Finding;
 use basic_agent_config::PublicConfig;
 use basic_agent_config::{ForwardedPort, Settings, StoreSettings};
+use basic_agent_control::checks;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::os::addresses;
 use basic_agent_control::rpc::Rpc;
@@ -617,16 +618,12 @@ impl Monitored for Forwarder {
                 ),
                 None => "stop that program, or remove the port from the settings. The agent keeps trying".to_owned(),
             };
-            Finding::error(
-                Kind::PortTaken,
+            checks::port_taken(
+                node.as_str(),
+                *port,
                 format!("{node} cannot forward port {port}"),
             )
-            .about(node)
-            .subject(format!("port {port}"))
             .cause(cause)
-            .evidence(format!(
-                "`sudo ss -ltnp 'sport = :{port}'` on that host names the program that has it"
-            ))
             .next(next)
         };
         lasting.map(finding).chain(self.store_findings()).collect()

@@ -8,7 +8,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
-use basic_agent_control::os::resources::bytes;
+use basic_agent_control::os::resources::{DiskSpace, bytes};
 use basic_os::paths;
 use basic_os::process::{Process, own_binary};
 use rustix::fs::OFlags;
@@ -109,9 +109,8 @@ async fn supervise(plan: &Plan) -> io::Result<Outcome> {
 
 /// The free space beyond the reserve.
 fn spare_bytes(path: &Path) -> io::Result<u64> {
-    let disk = rustix::fs::statvfs(path)?;
-    let [size, free] = [disk.f_blocks, disk.f_bavail].map(|it| it.saturating_mul(disk.f_frsize));
-    Ok(free.saturating_sub((size / 10).clamp(RESERVE_MIN, RESERVE_MAX)))
+    let DiskSpace { free, total } = DiskSpace::at(path)?;
+    Ok(free.saturating_sub((total / 10).clamp(RESERVE_MIN, RESERVE_MAX)))
 }
 
 /// The size of a file or a directory, without what is unreadable or behind a link inside it.

@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 
 use basic_agent_config::Printable;
-use basic_agent_control::os::resources::bytes;
+use basic_agent_control::os::resources::{DiskSpace, bytes};
 use basic_os::paths;
 
 use super::source::State;
@@ -60,9 +60,8 @@ pub(super) async fn write(
 
 /// Fails unless the disk of `directory` has that many free bytes.
 pub(crate) fn require_space(directory: &Path, needed: u64) -> io::Result<()> {
-    let disk = rustix::fs::statvfs(directory)?;
-    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    if disk.f_blocks == 0 || free >= needed {
+    let DiskSpace { free, total } = DiskSpace::at(directory)?;
+    if total == 0 || free >= needed {
         return Ok(());
     }
     let message = format!(

@@ -16,11 +16,10 @@ use super::report::Check;
 use super::running::Running;
 use super::seeds::{self, Probe};
 use super::{CONNECT_MAX, Subject};
+use basic_agent_control::checks;
 use basic_agent_peer::ConnectError;
 
 const NAME: &str = "advertised address";
-/// Peers start an exchange with every member within a second or two.
-const INBOUND_MAX: Duration = Duration::from_secs(10);
 const NEXT: &str =
     "set [peer] advertise to the address and port at which other nodes reach this one's peer port";
 
@@ -36,7 +35,13 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
     let check = match subject.own_agent() {
         Some(running) => {
             let probed = seeds::probe(subject.connector.as_ref(), address).await;
-            evaluate_running(address, local, &probed, running)
+            evaluate_running(
+                address,
+                local,
+                &probed,
+                running,
+                subject.config.gossip.interval,
+            )
         }
         None => match TcpListener::bind(listen).await {
             Ok(listener) => evaluate_stopped(address, local, arrives(&listener, address).await),
@@ -118,13 +123,19 @@ fn evaluate_stopped(address: SocketAddr, local: bool, arrival: Arrival) -> Check
     }
 }
 
-fn evaluate_running(address: SocketAddr, local: bool, probed: &Probe, running: &Running) -> Check {
+fn evaluate_running(
+    address: SocketAddr,
+    local: bool,
+    probed: &Probe,
+    running: &Running,
+    gossip_interval: Duration,
+) -> Check {
     let inbound = running
         .status
         .gossip
         .last_inbound_ms
         .map(Duration::from_millis);
-    let reached = inbound.is_some_and(|age| age < INBOUND_MAX);
+    let reached = inbound.is_some_and(|age| age <= checks::inbound_silence_max(gossip_interval));
     match probed {
         Probe::Agent(name) if *name == running.status.own_id => {
             let fact = format!("{address} leads to this agent");
@@ -185,6 +196,8 @@ mod tests {
     use basic_agent_api_types::members::Member;
     use basic_agent_api_types::status::Status;
 
+    const INTERVAL: Duration = Duration::from_millis(200);
+
     fn address() -> SocketAddr {
         "10.0.0.1:9400".parse().unwrap()
     }
@@ -212,7 +225,7 @@ mod tests {
     #[test]
     fn advertising_the_address_of_another_agent_fails_and_names_it() {
         let other = Probe::Agent("n2".to_owned());
-        let check = evaluate_running(address(), true, &other, &running(Some(100), true));
+        let check = evaluate_running(address(), true, &other, &running(Some(100), true), INTERVAL);
         assert_eq!(check.verdict, Verdict::Failure);
         assert!(check.fact.contains("agent n2"), "{check:?}");
     }
@@ -221,7 +234,14 @@ mod tests {
     fn an_address_that_peers_reach_passes_although_this_host_cannot() {
         let refused = || Probe::Failed(ConnectError::Refused { address: address() });
         let evaluate = |inbound, others| {
-            evaluate_running(address(), false, &refused(), &running(inbound, others)).verdict
+            evaluate_running(
+                address(),
+                false,
+                &refused(),
+                &running(inbound, others),
+                INTERVAL,
+            )
+            .verdict
         };
         assert_eq!(evaluate(Some(900), true), Verdict::Ok);
         assert_eq!(evaluate(Some(60_000), true), Verdict::Failure);
@@ -233,11 +253,21 @@ mod tests {
     fn an_agent_that_no_peer_reaches_is_a_warning() {
         let own = || Probe::Agent("n1".to_owned());
         let evaluate = |inbound, others| {
-            evaluate_running(address(), true, &own(), &running(inbound, others)).verdict
+            evaluate_running(address(), true, &own(), &running(inbound, others), INTERVAL).verdict
         };
         assert_eq!(evaluate(Some(900), true), Verdict::Ok);
         assert_eq!(evaluate(None, false), Verdict::Ok, "there is nobody else");
         assert_eq!(evaluate(None, true), Verdict::Warning);
+    }
+
+    #[test]
+    fn a_longer_gossip_interval_allows_a_longer_silence() {
+        let own = Probe::Agent("n1".to_owned());
+        let running = running(Some(15_000), true);
+        let verdict =
+            |interval| evaluate_running(address(), true, &own, &running, interval).verdict;
+        assert_eq!(verdict(INTERVAL), Verdict::Warning);
+        assert_eq!(verdict(Duration::from_secs(1)), Verdict::Ok);
     }
 
     #[tokio::test]

@@ -7,6 +7,7 @@ use super::Subject;
 use super::report::Check;
 use basic_agent_api_types::rfc3339;
 use basic_agent_config::HttpsConfig;
+use basic_agent_control::checks;
 use basic_agent_https::Authority;
 use basic_agent_peer::{ClientCertificate, Validity};
 
@@ -39,11 +40,7 @@ pub(super) fn examine_domains(subject: &Subject, https: &HttpsConfig) -> Vec<Che
         let findings = running.status.findings.iter();
         let findings = findings.filter(|it| it.subject.as_ref() == Some(&name));
         if let Some(it) = findings.min_by_key(|it| (it.severity, std::cmp::Reverse(it.family()))) {
-            let check = match it.is_error() {
-                true => Check::failure(name, &it.fact, &it.next),
-                false => Check::warning(name, &it.fact, &it.next),
-            };
-            return check.seen(&it.cause);
+            return Check::of_finding(name, it);
         }
         let Some(certificates) = &running.certificates else {
             return Check::unknown(name, "the running agent has not listed its certificates");
@@ -74,16 +71,12 @@ fn expiry(
             format!("{path} can be used, but its dates cannot be read"),
         );
     };
-    let (time, next) = (
-        rfc3339(validity.not_after),
-        "replace it and its key; the agent reloads them",
-    );
-    if validity.has_expired(now) {
-        Check::failure(name, format!("{path} expired at {time}"), next)
-    } else if validity.is_expiring(now) {
-        Check::warning(name, format!("{path} expires at {time}"), next)
-    } else {
-        Check::ok(name, format!("{path} and its key can be used until {time}"))
+    match checks::certificate_expiry(&path.to_string(), validity, now) {
+        Some(finding) => Check::of_finding(name, &finding),
+        None => {
+            let time = rfc3339(validity.not_after);
+            Check::ok(name, format!("{path} and its key can be used until {time}"))
+        }
     }
 }
 

@@ -5,12 +5,9 @@ use std::cmp::Reverse;
 use super::Subject;
 use super::report::Check;
 use basic_agent_api_types::members::Member;
+use basic_agent_control::checks;
 
 const NAME: &str = "clocks";
-/// Beyond this a node's writes can be ordered wrongly against others'.
-const OFFSET_MAX_MS: u64 = 500;
-/// Beyond this offset, the check fails.
-const OFFSET_ERROR_MS: u64 = 60_000;
 
 /// Judges the largest offset.
 pub(super) fn examine(subject: &Subject) -> Check {
@@ -31,27 +28,15 @@ fn evaluate(members: &[Member], own: &str) -> Check {
     let Some((id, offset)) = offsets.first() else {
         return Check::ok(NAME, "there is no other member to compare with");
     };
-    let magnitude = offset.unsigned_abs();
-    let direction = if *offset > 0 { "ahead of" } else { "behind" };
-    let fact = format!("the clock of {id} is {magnitude} ms {direction} this one's");
-    let next = "synchronise the clocks on both machines (NTP; `timedatectl` shows the state)";
-    let check = if magnitude > OFFSET_ERROR_MS {
-        Check::failure(
-            NAME,
-            format!(
-                "{fact}: the node that is ahead wins concurrent writes, and a node ahead of most others refuses writes"
-            ),
-            next,
-        )
-    } else if magnitude > OFFSET_MAX_MS {
-        Check::warning(NAME, fact, next)
-    } else {
+    let Some(finding) = checks::peer_clock(id, *offset) else {
         let count = offsets.len();
+        let magnitude = offset.unsigned_abs();
         return Check::ok(
             NAME,
             format!("{count} compared, {magnitude} ms apart at most"),
         );
     };
+    let check = Check::of_finding(NAME, &finding);
     offsets.iter().fold(check, |check, (id, offset)| {
         check.seen(format!("{id}: {offset:+} ms"))
     })

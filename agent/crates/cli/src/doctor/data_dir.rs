@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use basic_agent_control::os::resources::nearest_existing;
 use basic_membership::{Identity, IdentityError, NodeId};
 use basic_sync::storage::RedbStorage;
 use rustix::fs::Access;
@@ -79,13 +80,6 @@ pub(super) async fn examine(
     checks
 }
 
-/// The nearest directory that exists: the one named, or the one in which it would be made.
-pub(super) fn existing(directory: &Path) -> PathBuf {
-    let mut ancestors = directory.ancestors();
-    let found = ancestors.find(|path| path.exists() && !path.as_os_str().is_empty());
-    found.unwrap_or(Path::new(".")).to_owned()
-}
-
 /// The directory's state, determined without modifying it.
 #[derive(Debug)]
 enum Directory {
@@ -111,7 +105,7 @@ impl Directory {
                 writable: writable(path),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let parent = existing(path);
+                let parent = nearest_existing(path).to_owned();
                 let writable = writable(&parent);
                 Self::Missing { parent, writable }
             }
@@ -250,11 +244,14 @@ mod tests {
     fn a_missing_data_directory_is_checked_at_its_nearest_ancestor() {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path().join("a/b/c");
-        assert_eq!(existing(&path), parent.path());
+        assert_eq!(nearest_existing(&path), parent.path());
         let check = evaluate_directory(&Directory::look(&path), &path);
         assert_eq!(check.verdict, Verdict::Ok, "{check:?}");
         assert!(!parent.path().join("a").exists(), "nothing was made");
-        assert_eq!(existing(Path::new("surely-not-there")), Path::new("."));
+        assert_eq!(
+            nearest_existing(Path::new("surely-not-there")),
+            Path::new(".")
+        );
     }
 
     #[test]

@@ -4,10 +4,10 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::data_dir::existing;
 use super::report::Check;
 use super::{Subject, blocking};
-use basic_agent_control::os::resources::{DiskSpace, bytes};
+use basic_agent_control::checks;
+use basic_agent_control::os::resources::{DiskSpace, nearest_existing};
 
 const SPACE: &str = "disk space";
 const LATENCY: &str = "disk latency";
@@ -24,32 +24,25 @@ const LATENCY_MAX: Duration = Duration::from_millis(30);
 
 /// Checks free space and write latency.
 pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
-    let directory = existing(&subject.config.node.data_dir);
-    let (space, latency) = blocking(move || {
-        let space = DiskSpace::at(&directory).map_err(|error| error.to_string());
-        (space, measure(&directory))
+    let data_dir = subject.config.node.data_dir.clone();
+    blocking(move || {
+        let directory = nearest_existing(&data_dir);
+        vec![
+            evaluate_space(DiskSpace::at(directory), &data_dir),
+            evaluate_latency(measure(directory)),
+        ]
     })
-    .await;
-    vec![evaluate_space(space), evaluate_latency(latency)]
+    .await
 }
 
-fn evaluate_space(space: Result<DiskSpace, String>) -> Check {
+fn evaluate_space(space: io::Result<DiskSpace>, data_dir: &Path) -> Check {
     let space = match space {
         Ok(space) => space,
         Err(error) => return Check::unknown(SPACE, format!("cannot be determined: {error}")),
     };
-    let fact = format!("{} of {} are free", bytes(space.free), bytes(space.total));
-    let next = "free up space, or move the data directory to a larger disk";
-    if space.is_critical() {
-        Check::failure(
-            SPACE,
-            format!("{fact}: writes may be refused at any moment"),
-            next,
-        )
-    } else if space.is_nearly_full() {
-        Check::warning(SPACE, format!("{fact}: it is nearly full"), next)
-    } else {
-        Check::ok(SPACE, fact)
+    match checks::disk_space(space, data_dir) {
+        Some(finding) => Check::of_finding(SPACE, &finding).seen(&finding.evidence),
+        None => Check::ok(SPACE, space.to_string()),
     }
 }
 
@@ -131,10 +124,14 @@ mod tests {
 
     #[test]
     fn the_verdict_depends_on_the_free_space() {
-        let space = |free, total| evaluate_space(Ok(DiskSpace { free, total })).verdict;
+        let verdict = |space| evaluate_space(space, Path::new("data")).verdict;
+        let space = |free, total| verdict(Ok(DiskSpace { free, total }));
         assert_eq!(space(50 << 30, 100 << 30), Verdict::Ok);
         assert_eq!(space(1 << 30, 100 << 30), Verdict::Warning);
         assert_eq!(space(1 << 20, 100 << 30), Verdict::Failure);
-        assert_eq!(evaluate_space(Err(String::new())).verdict, Verdict::Unknown);
+        assert_eq!(
+            verdict(Err(io::ErrorKind::NotFound.into())),
+            Verdict::Unknown
+        );
     }
 }

@@ -2,6 +2,7 @@
 
 use super::Subject;
 use super::report::Check;
+use basic_agent_control::checks;
 use basic_agent_control::os::resources::OpenFiles;
 
 const NAME: &str = "file limit";
@@ -37,20 +38,15 @@ fn evaluate(files: OpenFiles) -> Check {
         .open
         .map_or_else(String::new, |open| format!(", {open} are open"));
     let fact = format!("{soft} open files and connections (hard limit {hard}{open})");
-    let next =
-        "raise it: LimitNOFILE= in the systemd unit, or `ulimit -n` before the agent is started";
-    if soft < OpenFiles::SOFT_MIN || files.is_nearly_exhausted() {
-        Check::failure(
-            NAME,
-            format!("{fact}: connections are about to be refused"),
-            next,
-        )
+    if let Some(finding) = checks::file_limit(files) {
+        // `status` only warns of a low limit. Here it is a failure, because the agent may be about to start with it.
+        Check::failure(NAME, &finding.fact, &finding.next).seen(fact)
     } else if soft < OpenFiles::SOFT_AMPLE {
         let clients = OpenFiles::clients(soft);
         Check::warning(
             NAME,
             format!("{fact}: enough for about {clients} concurrent clients"),
-            next,
+            checks::RAISE_FILE_LIMIT,
         )
     } else {
         Check::ok(NAME, fact)

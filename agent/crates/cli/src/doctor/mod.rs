@@ -5,6 +5,8 @@
 //! unreplicated state, Redis, the seeds and advertised address (over TLS), the round trip to the writer, peer clocks, the disk, process limits, the hook command, the access
 //! log, the configured paths, the proxy's certificate, and conflicts with another agent.
 //!
+//! A rule that `status` applies too is in [`basic_agent_control::checks`].
+//!
 //! Checks have no lasting effect: they bind ports briefly, measure the disk with an unnamed file, and briefly take
 //! a shared lock on the store. An agent that starts at that moment could find a port in use; a running one sees a
 //! few connections. Each check times out after [`CHECK_MAX`], and independent checks run concurrently. A check

@@ -4,6 +4,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
 use basic_agent_config::RedisConfig;
+use basic_agent_control::checks::port_holder_command;
 
 use super::holder::{Half, Holder};
 use super::report::Check;
@@ -123,8 +124,8 @@ fn evaluate(found: &Found, port: &Port, own_responds: bool, own_pid: Option<u32>
             *name,
             format!("{address} is in use by a process that cannot be seen from here"),
             format!(
-                "as root, `ss -lnptu 'sport = :{}'` shows which; stop it, or set {key} to a free address",
-                address.port()
+                "`{}` shows which; stop it, or set {key} to a free address",
+                port_holder_command(address.port())
             ),
         ),
         Found::Refused(error) => {

@@ -1,5 +1,6 @@
 //! The results of the checks.
 
+use basic_agent_api_types::finding::Finding;
 use serde::Serialize;
 
 /// The result of one check, from best to worst.
@@ -66,6 +67,16 @@ impl Check {
         next: impl Into<String>,
     ) -> Self {
         Self::new(name, Verdict::Failure, fact, Some(next.into()))
+    }
+
+    /// A failure for an error, and otherwise a warning. The finding's cause is the first line of evidence.
+    pub(super) fn of_finding(name: impl Into<String>, finding: &Finding) -> Self {
+        let check = if finding.is_error() {
+            Self::failure(name, &finding.fact, &finding.next)
+        } else {
+            Self::warning(name, &finding.fact, &finding.next)
+        };
+        check.seen(&finding.cause)
     }
 
     /// Adds a line of evidence.

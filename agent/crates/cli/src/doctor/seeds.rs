@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::report::{Check, Verdict};
 use super::{CONNECT_MAX, Subject};
 use basic_agent_config::HostPort;
+use basic_agent_control::checks;
 use basic_agent_peer::{ConnectError, Connector, Protocol};
 
 /// The timeout for resolving a name.
@@ -98,7 +99,7 @@ fn unresolved(name: String, seed: &HostPort, error: &str) -> Check {
     Check::failure(
         name,
         format!("the name {} does not resolve", seed.host()),
-        "correct [peer] seeds, or the name server; `getent hosts` resolves names as the agent does",
+        checks::CORRECT_SEED_NAME,
     )
     .seen(error)
 }
@@ -151,7 +152,7 @@ fn advice_for_foreign(error: &ConnectError) -> Option<(&'static str, &'static st
     match error {
         ConnectError::OtherSecret { .. } => Some((
             "the agent there has a different peer secret",
-            "use the same secret: compare BASIC_AGENT_PEER_SECRET or [peer] secret_file on the two nodes",
+            checks::SHARE_SECRET,
         )),
         ConnectError::OtherCluster { .. } => Some((
             "the agent there belongs to another cluster",

@@ -1,6 +1,6 @@
 //! Checks a standby site, whose app and database are meant to be stopped.
 
-use basic_agent_api_types::finding::{Finding, Kind};
+use basic_agent_api_types::finding::Kind;
 
 use super::Subject;
 use super::report::Check;
@@ -21,19 +21,11 @@ pub(super) fn examine(subject: &Subject) -> Vec<Check> {
             ),
         }];
     };
-    let check = |finding: &Finding| {
-        let check = if finding.is_error() {
-            Check::failure(NAME, &finding.fact, &finding.next)
-        } else {
-            Check::warning(NAME, &finding.fact, &finding.next)
-        };
-        check.seen(&finding.cause)
-    };
     let findings = agent.status.findings.iter();
     let mut checks = Vec::from_iter(
         findings
             .filter(|finding| finding.family() == Some(Kind::BackupFailed))
-            .map(check),
+            .map(|finding| Check::of_finding(NAME, finding)),
     );
     if checks.is_empty() {
         let fact = "it follows the backup; the app and the database start with `basic-agent backup promote`";

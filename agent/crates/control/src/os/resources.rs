@@ -1,12 +1,13 @@
 //! Host resources that limit the agent.
 //!
 //! Free space on the data disk ([`DiskSpace`]) and the file descriptor limit ([`OpenFiles`]) are read on demand.
-//! `status` and `doctor` share the thresholds defined here. [`Usage`] is for metrics. Each reading takes one or two
+//! The rules in [`crate::checks`] apply the thresholds defined here. [`Usage`] is for metrics. Each reading takes one or two
 //! system calls, has no side effects, and fails only if the system does not provide the value.
 
 mod threads;
 mod usage;
 
+use std::fmt;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -64,6 +65,12 @@ impl DiskSpace {
     /// Whether free space is below the critical threshold.
     pub fn is_critical(self) -> bool {
         self.free < Self::FREE_CRITICAL
+    }
+}
+
+impl fmt::Display for DiskSpace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {} are free", bytes(self.free), bytes(self.total))
     }
 }
 
@@ -154,6 +161,12 @@ impl OpenFiles {
     fn share_of_proxy(soft: u64) -> u64 {
         soft - (soft / 4).max(Self::RESERVE_MIN.min(soft / 2))
     }
+}
+
+/// The path itself if it exists, or else the directory in which it would be created.
+pub fn nearest_existing(path: &Path) -> &Path {
+    let found = path.ancestors().find(|ancestor| ancestor.exists());
+    found.unwrap_or(Path::new("."))
 }
 
 /// Formats a byte count for display, such as `1.4 GiB`.

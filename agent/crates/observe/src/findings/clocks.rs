@@ -6,13 +6,9 @@ use basic_membership::{ClockOffset, Member};
 use basic_sync::storage::DatedAhead;
 
 use super::{Facts, Finding, Kind, rfc3339};
-use basic_agent_control::clock::{AHEAD_MAX_MS, OwnClockAhead};
+use basic_agent_control::checks;
+use basic_agent_control::clock::OwnClockAhead;
 
-/// Beyond this offset, the wrong one of two concurrent writes may win.
-const OFFSET_MAX_MS: u64 = AHEAD_MAX_MS.unsigned_abs();
-/// Beyond this offset, the finding is an error.
-const OFFSET_ERROR_MS: u64 = 60_000;
-const NEXT: &str = "synchronise the clocks (NTP; `timedatectl` shows the state) on both machines";
 const NEXT_OWN: &str = "synchronise this machine's clock (NTP; `timedatectl` shows the state)";
 
 /// Findings about this node's clock, other nodes' clocks, and writes with timestamps far in the
@@ -45,7 +41,7 @@ fn own_ahead(facts: &Facts<'_>) -> Option<Finding> {
 /// nodes, there is no way to tell which is wrong.
 fn own_off(facts: &Facts<'_>) -> Option<Finding> {
     let median = facts.gossip.clock_offset_median?;
-    if median.abs_ms() <= OFFSET_MAX_MS || measured(facts).count() < 2 {
+    if measured(facts).count() < 2 {
         return None;
     }
     let ms = median.abs_ms();
@@ -62,7 +58,7 @@ fn own_off(facts: &Facts<'_>) -> Option<Finding> {
     };
     let fact = format!("this node's clock is {ms} ms {direction} the other nodes");
     Some(
-        skew_finding(ms, fact)
+        checks::clock_offset(ms, fact)?
             .about(facts.own_id)
             .cause(cause)
             .evidence(compared(facts))
@@ -72,33 +68,19 @@ fn own_off(facts: &Facts<'_>) -> Option<Finding> {
 
 fn other(member: &Member) -> Option<Finding> {
     let offset = member.clock_offset?;
-    let ms = offset.abs_ms();
-    if ms <= OFFSET_MAX_MS {
-        return None;
-    }
-    let direction = if offset.0 > 0 { "ahead of" } else { "behind" };
-    let fact = format!(
-        "the clock of {} is {ms} ms {direction} this node's",
-        member.id
-    );
+    let mut finding = checks::peer_clock(member.id.as_str(), offset.0)?;
     // The member detects this itself and announces it.
-    let finding = if member.metadata.clock_ahead && offset.0 > 0 {
-        Finding::error(Kind::ClockAhead, format!("{fact}; it refuses writes"))
+    if member.metadata.clock_ahead && offset.0 > 0 {
+        let fact = &finding.fact;
+        finding = Finding::error(Kind::ClockAhead, format!("{fact}; it refuses writes"))
+            .about(&member.id)
             .cause("its clock is not synchronised; its writes would override newer ones")
             .next(format!(
                 "synchronise the clock on the host of {} (NTP; `timedatectl` shows the state); writes then resume automatically",
                 member.id
-            ))
-    } else {
-        skew_finding(ms, fact)
-            .cause("one of the two clocks is not synchronised; the node that is ahead wins concurrent writes")
-            .next(NEXT)
-    };
-    Some(
-        finding
-            .about(&member.id)
-            .evidence(format!("measured through gossip: {offset}")),
-    )
+            ));
+    }
+    Some(finding.evidence(format!("measured through gossip: {offset}")))
 }
 
 fn measured<'f>(facts: &'f Facts<'_>) -> impl Iterator<Item = (&'f Member, ClockOffset)> {
@@ -114,14 +96,6 @@ fn compared(facts: &Facts<'_>) -> String {
         return "no other node is reachable now; this is an earlier measurement".to_owned();
     }
     format!("clock offsets from this node: {}", each.join(", "))
-}
-
-fn skew_finding(ms: u64, fact: String) -> Finding {
-    if ms > OFFSET_ERROR_MS {
-        Finding::error(Kind::ClockOff, fact)
-    } else {
-        Finding::warning(Kind::ClockOff, fact)
-    }
 }
 
 /// Writes arrived with timestamps far ahead of this node's clock. They were applied, and win over

@@ -3,7 +3,7 @@
 use basic_sync::net::DiskFailure;
 
 use super::{Facts, Finding, Kind};
-use basic_agent_control::os::resources::bytes;
+use basic_agent_control::checks;
 
 /// Reports only the first of a stall, a write failure and low space, plus any corruption. A stalled
 /// disk gives no other information, and one that refused a write for lack of space is full whatever
@@ -11,7 +11,7 @@ use basic_agent_control::os::resources::bytes;
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let found = stuck(facts)
         .or_else(|| failed(facts))
-        .or_else(|| free_space(facts));
+        .or_else(|| checks::disk_space(facts.disk?, &facts.config.node.data_dir));
     found.into_iter().chain(corrupt(facts))
 }
 
@@ -62,10 +62,9 @@ fn failed(facts: &Facts<'_>) -> Option<Finding> {
     } = facts.store.failure.as_ref()?;
     let place = facts.config.node.data_dir.display();
     let ago = facts.now.duration_since(*last).unwrap_or_default();
-    let free_space = facts.disk.map_or_else(String::new, |space| {
-        let (free, total) = (bytes(space.free), bytes(space.total));
-        format!("; {free} of {total} are free")
-    });
+    let free_space = facts
+        .disk
+        .map_or_else(String::new, |space| format!("; {space}"));
     let finding = if *full {
         Finding::error(
             Kind::DiskFull,
@@ -85,28 +84,6 @@ fn failed(facts: &Facts<'_>) -> Option<Finding> {
     };
     let evidence = format!("the last write that failed was {ago:.1?} ago: {reason}{free_space}");
     Some(finding.since(*since).evidence(evidence))
-}
-
-fn free_space(facts: &Facts<'_>) -> Option<Finding> {
-    let space = facts.disk.filter(|space| space.is_nearly_full())?;
-    let (free, total) = (bytes(space.free), bytes(space.total));
-    let finding = if space.is_critical() {
-        let fact = format!("the disk under the data directory is full: {free} are left");
-        Finding::error(Kind::DiskNearlyFull, fact)
-            .cause("writes are refused when no space is left; acknowledged writes are safe")
-    } else {
-        let fact = format!("the disk under the data directory is nearly full: {free} are left");
-        Finding::warning(Kind::DiskNearlyFull, fact)
-            .cause("the agent or another process on this machine is filling the disk")
-    };
-    Some(
-        finding
-            .evidence(format!("{free} of {total} are free"))
-            .next(format!(
-                "free up space on the disk of {}, or move it to a larger one ([node] data_dir)",
-                facts.config.node.data_dir.display()
-            )),
-    )
 }
 
 #[cfg(test)]

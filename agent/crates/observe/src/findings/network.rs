@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use basic_agent_control::checks;
 use basic_membership::{Member, MemberState, NodeId, RejectReason, Rejection};
 use basic_sync::net::LinkStatus;
 
@@ -9,12 +10,6 @@ use super::{Facts, Finding, Kind, START_MAX};
 
 /// Rejected datagrams older than this are not reported.
 const REJECTION_RECENT: Duration = Duration::from_secs(120);
-/// Peers start an exchange with this node several times a second, so a silence this long is not a
-/// coincidence.
-const INBOUND_MAX: Duration = Duration::from_secs(5);
-/// The same limit in gossip rounds, for long gossip intervals.
-const INBOUND_ROUNDS: u32 = 25;
-
 /// A link that has been down for less than this is not reported.
 const LINK_DOWN_MIN: Duration = Duration::from_secs(5);
 
@@ -46,8 +41,7 @@ fn foreign_peer(facts: &Facts<'_>, rejection: &Rejection) -> Option<Finding> {
         RejectReason::OtherSecret => (
             format!("an agent at {source} has a different peer secret"),
             "the secrets differ",
-            "give all agents the same secret: compare the files named by [peer] secret_file; if the key \
-             was rotated, join with a new token (`basic-agent token` here, `basic-agent join` there)",
+            checks::SHARE_SECRET,
         ),
         RejectReason::OtherCluster => (
             format!("an agent at {source} belongs to another cluster"),
@@ -97,7 +91,7 @@ fn foreign_peer(facts: &Facts<'_>, rejection: &Rejection) -> Option<Finding> {
 /// Peers respond to this node, but none of them ever initiates an exchange with it.
 fn not_reached(facts: &Facts<'_>) -> Option<Finding> {
     let others = facts.others_live().count();
-    let limit = INBOUND_MAX.max(facts.config.gossip.interval * INBOUND_ROUNDS);
+    let limit = checks::inbound_silence_max(facts.config.gossip.interval);
     let reached = facts.gossip.last_inbound.is_some_and(|age| age <= limit);
     if others == 0 || reached || facts.uptime < START_MAX.max(limit) || facts.gossip.removals_held {
         return None;
@@ -203,7 +197,7 @@ fn unresolved_seeds(facts: &Facts<'_>) -> Option<Finding> {
         Finding::warning(Kind::SeedUnresolved, "the name of a seed does not resolve")
             .cause("the name is wrong, or the name server does not respond")
             .evidence(unresolved.join("; "))
-            .next("correct [peer] seeds, or the name server; `getent hosts NAME` resolves names as the agent does"),
+            .next(checks::CORRECT_SEED_NAME),
     )
 }
 

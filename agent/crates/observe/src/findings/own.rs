@@ -7,7 +7,7 @@ use basic_sync::net::LinkStatus;
 
 use super::{Facts, Finding, Kind, START_MAX};
 use crate::events::HookStatus;
-use basic_agent_control::os::resources::OpenFiles;
+use basic_agent_control::checks;
 
 /// A gossip tick this late indicates an overloaded or paused machine.
 const TICK_DELAY_MAX: Duration = Duration::from_millis(500);
@@ -18,7 +18,7 @@ const DROPPED_RECENTLY: Duration = Duration::from_secs(600);
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
     let found = [
         stalled(facts),
-        files(facts),
+        checks::file_limit(facts.files),
         slow_start(facts),
         roster(facts),
         journal(facts),
@@ -53,39 +53,6 @@ fn stalled(facts: &Facts<'_>) -> Option<Finding> {
         .cause("the machine is overloaded, or the process was stopped for a while")
         .evidence(evidence)
         .next("check the load of this machine (`uptime`, `vmstat 1`)"),
-    )
-}
-
-fn files(facts: &Facts<'_>) -> Option<Finding> {
-    let files = facts.files;
-    let soft = files.soft?;
-    let exhausted = files.is_nearly_exhausted();
-    if !exhausted && soft >= OpenFiles::SOFT_MIN {
-        return None;
-    }
-    let open = files
-        .open
-        .map_or_else(|| "an unknown number".to_owned(), |open| open.to_string());
-    let (finding, cause) = if exhausted {
-        let fact = "this agent is about to run out of file descriptors";
-        let finding = Finding::error(Kind::FileLimit, fact);
-        (
-            finding,
-            "the limit is too low for the number of connections",
-        )
-    } else {
-        let fact = "this agent has a low open file limit";
-        let finding = Finding::warning(Kind::FileLimitLow, fact);
-        (
-            finding,
-            "the limit suits an interactive shell, not a server",
-        )
-    };
-    Some(
-        finding
-            .cause(cause)
-            .evidence(format!("{open} of {soft} are in use"))
-            .next("raise it: LimitNOFILE= in the systemd unit, or `ulimit -n` before the agent is started"),
     )
 }
 

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::Settings;
+use basic_agent_control::os::resources::{DiskSpace, nearest_existing};
 use basic_os::atomic::directory_of;
 use bytesize::ByteSize;
 
@@ -119,16 +120,12 @@ pub(crate) fn space(settings: &Settings, survey: &Survey, has_trial: bool) -> Re
 
 impl Need {
     fn of(path: &Path, bytes: u64) -> Result<Self> {
-        let existing = path
-            .ancestors()
-            .find(|it| it.exists())
-            .unwrap_or(".".as_ref());
-        let space = rustix::fs::statvfs(existing).map_err(|it| about(existing)(it.into()))?;
+        let existing = nearest_existing(path);
         Ok(Self {
             path: path.to_owned(),
             bytes,
             device: existing.metadata().map_err(about(existing))?.dev(),
-            free: space.f_bavail.saturating_mul(space.f_frsize),
+            free: DiskSpace::at(existing).map_err(about(existing))?.free,
         })
     }
 }
