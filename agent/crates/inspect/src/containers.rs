@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 use std::time::SystemTime;
 
 use basic_agent_api_types::finding::{Finding, Kind};
@@ -10,6 +10,7 @@ use basic_agent_compose::Compose;
 use basic_agent_compose::engine::{Container, Listed, MountPoint, PROJECT_LABEL};
 use basic_agent_compose::server::Server;
 use basic_agent_config::{RunOn, Settings};
+use basic_agent_control::os::addresses;
 
 use super::findings::unreplicated;
 use super::neighbors::MEMCACHED;
@@ -163,8 +164,7 @@ pub(super) async fn examine(
 fn outside_servers(name: &str, container: &Container, own: &BTreeSet<IpAddr>) -> Vec<Finding> {
     let is_on_host = |address: IpAddr| {
         let is_neighbor = |it: &IpAddr| matches!((it, address), (IpAddr::V4(a), IpAddr::V4(b)) if a.octets()[..2] == b.octets()[..2]);
-        !own.contains(&address)
-            && (UdpSocket::bind((address, 0)).is_ok() || own.iter().any(is_neighbor))
+        !own.contains(&address) && (addresses::is_own(address) || own.iter().any(is_neighbor))
     };
     let remotes = sockets::tcp_of(container.state.pid)
         .into_iter()

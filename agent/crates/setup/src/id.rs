@@ -1,10 +1,11 @@
 //! The id of a node that `--detect` sets up: the host's name, if that is free.
 
-use std::net::{ToSocketAddrs as _, UdpSocket};
+use std::net::ToSocketAddrs as _;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::FlagValue;
 use basic_agent_control::keys::Admission;
+use basic_agent_control::os::addresses;
 use basic_membership::{Identity, NodeId};
 
 use crate::join::refuse_taken;
@@ -31,7 +32,7 @@ pub fn for_joining(
             .into_iter()
             .flatten()
     });
-    if seeds.any(|seed| UdpSocket::bind((seed.ip(), 0)).is_ok()) {
+    if seeds.any(|seed| addresses::is_own(seed.ip())) {
         return None;
     }
     let is_for_peers = |it: &&FlagValue| it.flag == "--cluster" || it.value.starts_with("peer.");

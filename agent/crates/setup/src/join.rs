@@ -1,13 +1,14 @@
 //! What a joining node takes from its token, and what it asks the cluster before its agent starts.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use basic_agent_config::{Config, FlagValue, HostPort, Loaded, PeerSecret, SET, SecretError};
 use basic_agent_control::generation::Generation;
 use basic_agent_control::keys::{Admission, Credential, JoinToken};
+use basic_agent_control::os::addresses::source_for;
 use basic_agent_peer::{ConnectError, Connector, Credentials, PeerKeys, Protocol, RedeemError};
 use basic_agent_wiring::choices::{self, Choices};
 use basic_agent_wiring::namesake;
@@ -237,16 +238,10 @@ pub fn with_own_address(mut flags: Vec<FlagValue>, admission: &Admission) -> Vec
     let is_given = flags.iter().any(|it| {
         matches!(&*it.flag, "--advertise" | "--peer-listen") || it.value.starts_with("peer.")
     });
-    // Connecting a UDP socket sends nothing, but chooses the route.
     let own = admission.addresses.iter().find_map(|seed| {
         let seed = (seed.host(), seed.port()).to_socket_addrs().ok()?.next()?;
-        let socket = UdpSocket::bind(SocketAddr::new(node::listen_for(seed).ip(), 0)).ok()?;
-        let own = socket
-            .connect(seed)
-            .and_then(|()| socket.local_addr())
-            .ok()?;
-        (own.ip() != seed.ip() && !own.ip().is_loopback())
-            .then(|| SocketAddr::new(own.ip(), seed.port()))
+        let own = source_for(seed.ip()).ok()?;
+        (own != seed.ip() && !own.is_loopback()).then(|| SocketAddr::new(own, seed.port()))
     });
     flags.extend(
         own.filter(|_| !is_given)

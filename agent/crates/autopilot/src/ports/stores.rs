@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::StoreSettings;
+use basic_agent_control::os::addresses::is_missing;
 use basic_balancer::Stream;
 use basic_membership::Member;
 use futures_util::future::join_all;
@@ -26,21 +27,13 @@ const PROBE_INTERVAL_FAILING: Duration = Duration::from_secs(2);
 /// A store may fail for this long without a finding, as while its host's agent restarts.
 const SILENCE_GRACE: Duration = Duration::from_secs(5);
 
-/// A host without IPv6 lacks `::1`, and then no client can use that address either.
-fn exists(address: IpAddr) -> bool {
-    const FAMILY_UNSUPPORTED: i32 = rustix::io::Errno::AFNOSUPPORT.raw_os_error();
-    !std::net::UdpSocket::bind((address, 0)).is_err_and(|error| {
-        error.kind() == io::ErrorKind::AddrNotAvailable
-            || error.raw_os_error() == Some(FAMILY_UNSUPPORTED)
-    })
-}
-
 impl Forwarder {
     /// Never returns. The app needs its stores until it has stopped, so this outlasts [`Forwarder::run`].
     pub async fn serve_stores(self: Arc<Self>) {
         let foreign = self.stores.values().filter(|store| !self.keeps(store));
         let addresses = foreign.flat_map(|store| &store.addresses);
-        let addresses = addresses.filter(|address| exists(address.ip()));
+        // A host without IPv6 lacks `::1`, and then no client can use that address either.
+        let addresses = addresses.filter(|address| !is_missing(address.ip()));
         let serving = join_all(addresses.map(|address| self.serve_store(*address)));
         let probing = self.stores.iter();
         let probing = join_all(probing.map(|(name, store)| self.keep_probing(name, store)));

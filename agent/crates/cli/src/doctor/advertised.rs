@@ -5,7 +5,7 @@
 //! mapped by a router or container may be unreachable from inside; a running agent then reports whether peers have
 //! reached it.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use basic_os::causes::with_causes;
@@ -17,6 +17,7 @@ use super::running::Running;
 use super::seeds::{self, Probe};
 use super::{CONNECT_MAX, Subject};
 use basic_agent_control::checks;
+use basic_agent_control::os::addresses;
 use basic_agent_peer::ConnectError;
 
 const NAME: &str = "advertised address";
@@ -31,7 +32,7 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
         let fact = "unknown until the agent runs: its port is chosen at startup";
         return vec![Check::unknown(NAME, fact)];
     }
-    let local = is_local(address);
+    let local = addresses::is_own(address.ip());
     let check = match subject.own_agent() {
         Some(running) => {
             let probed = seeds::probe(subject.connector.as_ref(), address).await;
@@ -57,11 +58,6 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
         "not an address of this host, so it needs NAT or port forwarding"
     };
     vec![check.seen(format!("{} is {whose}", address.ip()))]
-}
-
-/// Whether the address belongs to an interface of this host: then, and only then, it can be bound.
-fn is_local(address: SocketAddr) -> bool {
-    UdpSocket::bind((address.ip(), 0)).is_ok()
 }
 
 /// Where a connection to the advertised address ended.
@@ -280,12 +276,5 @@ mod tests {
         assert_eq!(arrives(&here, other).await, Arrival::Elsewhere);
         drop(elsewhere);
         assert!(matches!(arrives(&here, other).await, Arrival::Nowhere(_)));
-    }
-
-    #[test]
-    fn an_address_is_local_if_it_can_be_bound() {
-        assert!(is_local("127.0.0.1:9400".parse().unwrap()));
-        // Set aside for documentation (RFC 5737).
-        assert!(!is_local("192.0.2.1:9400".parse().unwrap()));
     }
 }

@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use rustix::io::Errno;
+
 /// The address at which one socket accepts the clients of `port` on all of the host's addresses.
 pub fn any(port: u16) -> SocketAddr {
     let only_ipv6 = std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only");
@@ -39,6 +41,16 @@ pub fn is_own(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }
 
+/// Whether this host certainly lacks the address, or its whole family. Any other failure to bind it proves nothing.
+pub fn is_missing(address: IpAddr) -> bool {
+    UdpSocket::bind((address, 0)).is_err_and(|error| {
+        matches!(
+            Errno::from_io_error(&error),
+            Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT)
+        )
+    })
+}
+
 /// An IPv4 address of this host other than loopback: the one that leads to `near`, or else to the internet.
 pub fn outward(near: IpAddr) -> Option<Ipv4Addr> {
     /// It is reserved for documentation (RFC 5737), and only selects the default route.
@@ -48,4 +60,18 @@ pub fn outward(near: IpAddr) -> Option<Ipv4Addr> {
         _ => None,
     };
     source(near).or_else(|| source(ELSEWHERE.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_this_hosts_if_it_can_be_bound() {
+        let loopback = Ipv4Addr::LOCALHOST.into();
+        assert!(is_own(loopback) && !is_missing(loopback));
+        // It is reserved for documentation (RFC 5737).
+        let foreign = Ipv4Addr::new(192, 0, 2, 1).into();
+        assert!(!is_own(foreign) && is_missing(foreign));
+    }
 }

@@ -1,10 +1,11 @@
 //! Checks where the DNS records of the site's names lead.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use basic_agent_api_types::finding::{Finding, Kind};
+use basic_agent_control::os::addresses::source_for;
 use basic_agent_control::rpc::Rpc;
 use futures_util::future::join_all;
 use tokio::net::{TcpStream, lookup_host};
@@ -60,7 +61,7 @@ pub(super) async fn check(rpc: &Rpc, name: &str, port: u16, has_standbys: bool) 
             address,
             nodes,
             responds,
-            has_route: has_route(address, port),
+            has_route: has_route(address),
         }
     };
     judge(
@@ -70,18 +71,8 @@ pub(super) async fn check(rpc: &Rpc, name: &str, port: u16, has_standbys: bool) 
     )
 }
 
-/// Connecting a UDP socket looks up the route, and sends nothing.
-fn has_route(address: IpAddr, port: u16) -> bool {
-    let any: IpAddr = if address.is_ipv4() {
-        Ipv4Addr::UNSPECIFIED.into()
-    } else {
-        Ipv6Addr::UNSPECIFIED.into()
-    };
-    let source = UdpSocket::bind((any, 0)).and_then(|socket| {
-        socket.connect((address, port))?;
-        socket.local_addr()
-    });
-    match (source.map(|source| source.ip()), address) {
+fn has_route(address: IpAddr) -> bool {
+    match (source_for(address), address) {
         // A router may announce a route to a host that has no public address.
         (Ok(IpAddr::V6(own)), IpAddr::V6(theirs)) => {
             !own.is_unicast_link_local() && (!own.is_unique_local() || theirs.is_unique_local())

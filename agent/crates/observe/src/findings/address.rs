@@ -3,10 +3,10 @@
 //! Such a host hears no other node, so from its own view they have all failed. A host behind NAT never has its
 //! advertised address, so the agent notes in its data directory which address it has had.
 
-use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
+use basic_agent_control::os::addresses::{is_missing, source_for};
 use basic_membership::RosterEntry;
 use basic_os::{atomic, paths};
 
@@ -36,7 +36,7 @@ pub(crate) fn lost(
         .iter()
         .map(|it| it.peer)
         .filter(|it| *it != advertised);
-    let present = peers.find_map(route_to);
+    let present = peers.find_map(|peer| source_for(peer.ip()).ok());
     Some(finding(advertised, present))
 }
 
@@ -65,24 +65,8 @@ fn finding(advertised: SocketAddr, present: Option<IpAddr>) -> Finding {
         ))
 }
 
-/// Only an address of this host can be bound.
-fn is_missing(address: IpAddr) -> bool {
-    UdpSocket::bind((address, 0)).is_err_and(|it| it.kind() == ErrorKind::AddrNotAvailable)
-}
-
 fn has_had(data_dir: &Path, address: IpAddr) -> bool {
     paths::read_to_string(data_dir.join(FILE_NAME)).is_ok_and(|it| it == address.to_string())
-}
-
-/// Connecting a UDP socket sends nothing, but chooses the route.
-fn route_to(peer: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr = match peer {
-        SocketAddr::V4(_) => [0_u8; 4].into(),
-        SocketAddr::V6(_) => [0_u16; 8].into(),
-    };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(peer).ok()?;
-    Some(socket.local_addr().ok()?.ip())
 }
 
 #[cfg(test)]

@@ -20,12 +20,10 @@ pub(crate) mod units;
 pub(crate) mod verify;
 mod waiting;
 
-use std::io::ErrorKind;
-use std::net::UdpSocket;
-
 use std::io::{IsTerminal as _, stdin};
 
 use basic_agent_backup::restore::Recovery;
+use basic_agent_control::os::addresses;
 
 use self::facts::Facts;
 use self::intent::Intent;
@@ -272,9 +270,7 @@ fn add_notes(plan: &mut Plan, node: &NewNode) {
         plan.note(format!(
             "other hosts cannot reach this node at {own}; for that, give --advertise ADDRESS:9400"
         ));
-    } else if UdpSocket::bind((own.ip(), 0))
-        .is_err_and(|it| it.kind() == ErrorKind::AddrNotAvailable)
-    {
+    } else if addresses::is_missing(own.ip()) {
         plan.note(format!(
             "{} is not an address of this host. Unless NAT forwards {own} here, no other host can reach this node; `ip addr` lists the addresses for --advertise",
             own.ip()
