@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basic_agent_config::Loaded;
-use basic_agent_https::HostChecks;
 use basic_agent_observe::monitor::Monitor;
 use basic_balancer::JsonSource;
 
@@ -36,14 +35,11 @@ pub(super) fn start(context: &Context<'_>, tasks: &mut Tasks, features: &mut Fea
     )));
     if let Some(acme) = certificates.acme() {
         let reloader = context.reloader.clone();
-        acme.serve_checks(HostChecks {
-            holder: basic_agent_cli::doctor::port_holder,
-            changed_settings: Box::new(move || {
-                reloader
-                    .restart_required_by_file()
-                    .map_err(|errors| errors.one_line())
-            }),
-        });
+        acme.serve_checks(Arc::new(move || {
+            reloader
+                .restart_required_by_file()
+                .map_err(|errors| errors.one_line())
+        }));
     }
     let routes = api::https::routes(certificates, maintenance, context.audit.clone());
     features.routes.push(routes);

@@ -9,6 +9,7 @@ use clap::{Arg, Args};
 
 use crate::doctor::{self, Check, Report, Verdict};
 use basic_agent_config::{Config, Environment, Printable, Sources};
+use basic_agent_host::sockets::tcp_holder;
 use basic_agent_setup::systemd::service;
 use basic_agent_setup::{Error, Operator, block_on};
 
@@ -121,8 +122,8 @@ fn complete(sources: &mut Sources, output: &mut Output) {
         return;
     }
     if agents.is_empty() && sources.file.is_none() && sources.flags.is_empty() {
-        let listener = sources.api_listen().ok().and_then(doctor::listener_at);
-        let agent = listener.and_then(Agent::of_process);
+        let listener = sources.api_listen().ok().and_then(tcp_holder);
+        let agent = listener.and_then(|process| Agent::of_process(process.pid));
         match agent.filter(|agent| std::env::set_current_dir(agent.directory()).is_ok()) {
             Some(agent) => {
                 sources.file = file_or_default(agent.file.clone(), &sources.environment);

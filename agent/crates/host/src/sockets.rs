@@ -98,6 +98,39 @@ pub fn tcp() -> Vec<Socket> {
     table("/proc/net/tcp", parse_line)
 }
 
+/// The address and the inode of each listening TCP socket.
+pub fn tcp_listeners() -> impl Iterator<Item = (SocketAddr, u64)> {
+    tcp().into_iter().filter_map(|socket| match socket.local {
+        Some(Address::Ip(address)) if socket.is_listening => Some((address, socket.inode)),
+        _ => None,
+    })
+}
+
+/// The process whose listening TCP socket conflicts with `address`, if it is visible from here.
+pub fn tcp_holder(address: SocketAddr) -> Option<Process> {
+    holder(
+        tcp().into_iter().filter(|socket| socket.is_listening),
+        address,
+    )
+}
+
+/// The process whose UDP socket conflicts with `address`, if it is visible from here.
+pub fn udp_holder(address: SocketAddr) -> Option<Process> {
+    holder(udp().into_iter(), address)
+}
+
+fn holder(sockets: impl Iterator<Item = Socket>, address: SocketAddr) -> Option<Process> {
+    let conflicting = sockets.filter(|socket| socket.is_at(&Address::Ip(address)));
+    let inodes = BTreeSet::from_iter(conflicting.map(|socket| socket.inode));
+    if inodes.is_empty() {
+        return None;
+    }
+    let holds = |process: &Process| process.sockets().iter().any(|inode| inodes.contains(inode));
+    // systemd has a copy of the sockets that it keeps open for a service, as for the agent.
+    let holders = Process::all().into_iter().filter(holds);
+    holders.min_by_key(|process| process.pid == 1)
+}
+
 /// The TCP sockets in a process's network namespace, with those that were closed in the last minute.
 pub fn tcp_of(process: i32) -> Vec<Socket> {
     table(&format!("/proc/{process}/net/tcp"), parse_any)
@@ -297,6 +330,7 @@ pub fn has_ipv6() -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::net::{Ipv4Addr, TcpListener, UdpSocket};
     use std::os::unix::net::{UnixListener, UnixStream};
 
     use proptest::prelude::*;
@@ -355,6 +389,20 @@ mod tests {
         let found = sockets.filter(|socket| socket.is_at(&address));
         let found = Vec::from_iter(found.map(|socket| (socket.inode, socket.is_listening)));
         assert_eq!(found, [(77, true), (78, false), (79, true)]);
+    }
+
+    #[test]
+    fn the_holder_of_a_port_is_this_process() {
+        let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
+        let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let address = tcp.local_addr().unwrap();
+        let own = Some(Process::current().unwrap());
+        assert_eq!(tcp_holder(address), own);
+        assert_eq!(udp_holder(udp.local_addr().unwrap()), own);
+        let everywhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, address.port()));
+        assert_eq!(tcp_holder(everywhere), own);
+        drop(tcp);
+        assert_eq!(tcp_holder(everywhere), None);
     }
 
     #[test]

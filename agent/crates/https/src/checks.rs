@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use basic_agent_control::checks::port_holder_command;
+use basic_agent_host::process::Process;
+use basic_agent_host::sockets::tcp_holder;
 use basic_os::causes::with_causes;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
@@ -14,22 +16,8 @@ use crate::ports::try_bind;
 
 pub(crate) const CHECK: &str = "acme.check.1";
 
-/// What the checks need to know about the host. Both functions may block.
-pub struct HostChecks {
-    /// The process that listens at an address, if it is visible.
-    pub holder: fn(SocketAddr) -> Option<PortHolder>,
-    /// The keys that the node's file has changed since the start, or why it cannot be read.
-    pub changed_settings: Box<dyn Fn() -> Result<Vec<String>, String> + Send + Sync>,
-}
-
-/// A process that listens.
-#[derive(Debug)]
-pub struct PortHolder {
-    /// Its id.
-    pub pid: u32,
-    /// The name of its program.
-    pub program: String,
-}
+/// Returns the keys that the node's file has changed since the start, or why it cannot be read. It may block.
+pub type ChangedSettings = Arc<dyn Fn() -> Result<Vec<String>, String> + Send + Sync>;
 
 /// A node's response.
 #[derive(Serialize, Deserialize)]
@@ -44,29 +32,28 @@ pub(crate) struct Checked {
 
 impl Acme {
     /// Responds to the checks from now on.
-    pub fn serve_checks(&self, host: HostChecks) {
+    pub fn serve_checks(&self, changed_settings: ChangedSettings) {
         let this = self.this.clone();
-        let host = Arc::new(host);
         self.rpc.handle(CHECK, move |(): ()| {
             let acme = this.upgrade();
-            let host = Arc::clone(&host);
+            let changed_settings = Arc::clone(&changed_settings);
             async move {
                 let acme = acme.ok_or("the agent is stopping")?;
-                let checking = spawn_blocking(move || acme.check(&host));
+                let checking = spawn_blocking(move || acme.check(&changed_settings));
                 checking.await.map_err(|error| error.to_string())
             }
         });
     }
 
     /// `None` on a witness.
-    fn check(&self, host: &HostChecks) -> Option<Checked> {
+    fn check(&self, changed_settings: &ChangedSettings) -> Option<Checked> {
         if self.ports.is_witness {
             return None;
         }
-        let obstacle = |address| Some(explain(address, &try_bind(address).err()?, host));
+        let obstacle = |address| Some(explain(address, &try_bind(address).err()?));
         Some(Checked {
             directory: self.config.directory.clone(),
-            settings: self.check_settings(host).err(),
+            settings: self.check_settings(changed_settings).err(),
             ports: self
                 .ports
                 .closed()
@@ -76,8 +63,8 @@ impl Acme {
         })
     }
 
-    fn check_settings(&self, host: &HostChecks) -> Result<(), String> {
-        let mut changed = (host.changed_settings)()
+    fn check_settings(&self, changed_settings: &ChangedSettings) -> Result<(), String> {
+        let mut changed = changed_settings()
             .map_err(|error| format!("its configuration file cannot be checked: {error}"))?;
         changed.retain(|key| key.contains("acme_"));
         if !changed.is_empty() {
@@ -94,13 +81,13 @@ impl Acme {
     }
 }
 
-fn explain(address: SocketAddr, error: &io::Error, host: &HostChecks) -> String {
+fn explain(address: SocketAddr, error: &io::Error) -> String {
     let port = address.port();
     match error.kind() {
-        io::ErrorKind::AddrInUse => match (host.holder)(address) {
-            Some(PortHolder { pid, program }) => {
-                let advice = advise(&program);
-                format!("port {port} is held by {program} (process {pid}). {advice}")
+        io::ErrorKind::AddrInUse => match tcp_holder(address) {
+            Some(Process { pid, name, .. }) => {
+                let advice = advise(&name);
+                format!("port {port} is held by {name} (process {pid}). {advice}")
             }
             None => format!(
                 "port {port} is held by a process that the agent cannot see; `{}` names it",

@@ -27,7 +27,7 @@ mod transport;
 use std::time::Duration;
 
 pub use adopted::Adopted;
-pub use checks::{HostChecks, PortHolder};
+pub use checks::ChangedSettings;
 pub use domains::DomainError;
 pub use duty::Acme;
 pub use maintenance::MaintenanceMode;

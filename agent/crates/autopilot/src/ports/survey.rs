@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::public::{AddressList, StoreStatus};
 use basic_agent_config::WITNESS_LABEL;
-use basic_agent_host::sockets::{self, Address};
+use basic_agent_host::sockets::tcp_listeners;
 use basic_membership::{Member, MemberState};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -125,12 +125,7 @@ impl Reports {
 
 /// The addresses at which this host accepts TCP connections. It blocks.
 fn listeners() -> Vec<SocketAddr> {
-    let listening = sockets::tcp().into_iter().filter(|own| own.is_listening);
-    let addresses = listening.filter_map(|socket| match socket.local {
-        Some(Address::Ip(address)) => Some(address),
-        _ => None,
-    });
-    addresses.collect()
+    tcp_listeners().map(|(address, _)| address).collect()
 }
 
 #[cfg(test)]

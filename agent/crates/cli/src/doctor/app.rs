@@ -7,11 +7,12 @@ use basic_balancer::get::{GetError, HttpResponse, get};
 use basic_balancer::{HttpVersion, Target};
 use http::{HeaderMap, StatusCode};
 
-use super::holder::{Half, Holder};
+use super::holder::Holder;
 use super::report::Check;
 use super::running::AtApi;
 use super::{Subject, blocking};
 use basic_agent_config::{AppConfig, AppUrl, HttpUrl};
+use basic_agent_host::sockets::tcp_holder;
 use basic_agent_setup::fetch;
 use basic_agent_wiring::settings;
 
@@ -160,7 +161,7 @@ async fn examine_at(name: &str, target: Target, url: &AppUrl, app: &AppConfig) -
     let Target::Tcp(address) = target else {
         return check;
     };
-    let holder = blocking(move || Holder::of_port(address, Half::Tcp)).await;
+    let holder = blocking(move || tcp_holder(address).map(Holder::from)).await;
     check.seen_if(holder.map(|holder| format!("{address} is held by {holder}")))
 }
 

@@ -1,4 +1,4 @@
-//! Finds the id and name of the process that holds a port or the store, using `/proc`.
+//! The id and name of the process that holds a port or the store.
 //!
 //! `/proc/locks` gives the holder of a file lock. Files of processes in another namespace or of another user are
 //! hidden; the holder is then unknown, which is not an error. Only the program name is read, because arguments may
@@ -6,11 +6,9 @@
 
 use std::fmt;
 use std::fs;
-use std::net::SocketAddr;
 use std::path::Path;
 
-use basic_agent_setup::inspect::process::Process;
-use basic_agent_setup::inspect::sockets::{self, Address};
+use basic_agent_host::process::Process;
 
 /// A process that holds a port or a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,35 +19,7 @@ pub(super) struct Holder {
     pub(super) program: Option<String>,
 }
 
-/// A port's transport protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Half {
-    /// Listening sockets.
-    Tcp,
-    /// Bound sockets.
-    Udp,
-}
-
 impl Holder {
-    /// The process with a socket that conflicts with `address`, if it is visible from here.
-    pub(super) fn of_port(address: SocketAddr, half: Half) -> Option<Self> {
-        let mut found = match half {
-            Half::Tcp => sockets::tcp(),
-            Half::Udp => sockets::udp(),
-        };
-        found
-            .retain(|it| it.is_at(&Address::Ip(address)) && (half == Half::Udp || it.is_listening));
-        let holds = |process: &Process| {
-            let own = process.sockets();
-            found.iter().any(|socket| own.contains(&socket.inode))
-        };
-        found.first()?;
-        // systemd has a copy of the sockets that it keeps open for a service, as for the agent.
-        let holders = Process::all().into_iter().filter(holds);
-        let process = holders.min_by_key(|it| it.pid == 1)?;
-        Some(Self::of_process(process.pid))
-    }
-
     /// Who holds a lock on the file at `path`, if that can be seen from here.
     pub(super) fn of_lock(path: &Path) -> Option<Self> {
         let metadata = rustix::fs::stat(path).ok()?;
@@ -65,10 +35,15 @@ impl Holder {
     }
 
     fn of_process(pid: u32) -> Self {
-        let program = fs::read_to_string(format!("/proc/{pid}/comm")).ok();
+        Process::of(pid).map_or(Self { pid, program: None }, Self::from)
+    }
+}
+
+impl From<Process> for Holder {
+    fn from(process: Process) -> Self {
         Self {
-            pid,
-            program: program.map(|program| program.trim_end().to_owned()),
+            pid: process.pid,
+            program: Some(process.name),
         }
     }
 }
@@ -99,28 +74,8 @@ fn lock_owner(locks: &str, file: &str) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use std::fs::File;
-    use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 
     use super::*;
-
-    #[test]
-    fn the_holder_of_a_port_is_this_process() {
-        let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
-        let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
-        for (address, half) in [
-            (tcp.local_addr().unwrap(), Half::Tcp),
-            (udp.local_addr().unwrap(), Half::Udp),
-        ] {
-            let holder = Holder::of_port(address, half).unwrap();
-            assert_eq!(holder.pid, std::process::id());
-            assert!(holder.to_string().contains(" ("), "{holder}");
-        }
-        let port = tcp.local_addr().unwrap().port();
-        let everywhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-        assert!(Holder::of_port(everywhere, Half::Tcp).is_some());
-        drop(tcp);
-        assert_eq!(Holder::of_port(everywhere, Half::Tcp), None);
-    }
 
     #[test]
     fn the_holder_of_a_lock_is_this_process() {

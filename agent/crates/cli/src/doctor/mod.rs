@@ -221,20 +221,6 @@ pub(crate) fn is_removed(data_dir: &std::path::Path) -> bool {
     removal::examine(data_dir).is_some()
 }
 
-/// The process that listens at a TCP address, if it is visible from here.
-pub(crate) fn listener_at(address: SocketAddr) -> Option<u32> {
-    holder::Holder::of_port(address, holder::Half::Tcp).map(|holder| holder.pid)
-}
-
-/// The process that listens at a TCP address, with the name of its program, if it is visible from here.
-pub fn port_holder(address: SocketAddr) -> Option<basic_agent_https::PortHolder> {
-    let holder = holder::Holder::of_port(address, holder::Half::Tcp)?;
-    Some(basic_agent_https::PortHolder {
-        pid: holder.pid,
-        program: holder.program?,
-    })
-}
-
 /// Runs a check with a timeout.
 async fn limited(name: &str, check: impl Future<Output = Vec<Check>>) -> Vec<Check> {
     let found = timeout(CHECK_MAX, check).await;

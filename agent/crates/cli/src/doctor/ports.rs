@@ -5,8 +5,9 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 
 use basic_agent_config::RedisConfig;
 use basic_agent_control::checks::port_holder_command;
+use basic_agent_host::sockets;
 
-use super::holder::{Half, Holder};
+use super::holder::Holder;
 use super::report::Check;
 use super::{Subject, blocking};
 
@@ -16,6 +17,13 @@ struct Port {
     key: &'static str,
     address: SocketAddr,
     half: Half,
+}
+
+/// A port's transport protocol.
+#[derive(Clone, Copy)]
+enum Half {
+    Tcp,
+    Udp,
 }
 
 /// The result of trying to bind a port.
@@ -92,7 +100,11 @@ fn try_port(port: &Port) -> Found {
     match bound {
         Ok(()) => Found::Free,
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            Found::Taken(Holder::of_port(port.address, port.half))
+            let holder = match port.half {
+                Half::Tcp => sockets::tcp_holder(port.address),
+                Half::Udp => sockets::udp_holder(port.address),
+            };
+            Found::Taken(holder.map(Holder::from))
         }
         Err(error) => Found::Refused(error),
     }
@@ -171,7 +183,7 @@ mod tests {
         assert_eq!(foreign.verdict, Verdict::Failure, "{foreign:?}");
         let pid = std::process::id();
         assert!(
-            foreign.fact.contains(&format!("process {pid}")),
+            foreign.fact.contains(&format!("process {pid} (")),
             "{foreign:?}"
         );
         assert!(foreign.next.unwrap().contains("[peer] listen"));

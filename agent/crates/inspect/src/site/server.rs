@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::front::haproxy;
 use crate::front::{apache, caddy, nginx};
 use crate::process::Process;
-use crate::sockets::{self, Address};
+use crate::sockets::tcp_listeners;
 use basic_agent_host::units;
 
 pub const HTTP: u16 = 80;
@@ -65,7 +65,7 @@ impl WebServer {
 
     /// For passthrough: the one that has port 80 or 443, or else one that leads other hosts' clients to the app.
     pub fn in_front_of(settings: &Settings) -> Result<Option<Self>> {
-        let open = listeners().filter(|(address, _)| !address.ip().is_loopback());
+        let open = tcp_listeners().filter(|(address, _)| !address.ip().is_loopback());
         let mut holders = holders(&Vec::from_iter(open.map(|(address, _)| address.port())));
         holders.sort_by_key(|(port, _)| (*port != HTTPS, *port != HTTP));
         for (port, master) in holders {
@@ -92,7 +92,7 @@ impl WebServer {
             .iter()
             .filter(|process| process.unit().as_ref() == Some(&self.unit));
         let inodes = std::collections::BTreeSet::from_iter(own.flat_map(Process::sockets));
-        listeners()
+        tcp_listeners()
             .filter(|(_, inode)| inodes.contains(inode))
             .map(|(address, _)| address)
             .collect()
@@ -209,26 +209,16 @@ pub fn holders(ports: &[u16]) -> Vec<(u16, Process)> {
 
 /// The listening sockets on those ports, each as its port and its inode.
 pub fn listening(ports: &[u16]) -> Vec<(u16, u64)> {
-    let all = listeners().map(|(address, inode)| (address.port(), inode));
+    let all = tcp_listeners().map(|(address, inode)| (address.port(), inode));
     all.filter(|(port, _)| ports.contains(port)).collect()
 }
 
 /// The addresses at which other hosts can reach a port.
 pub fn addresses_on(port: u16) -> Vec<SocketAddr> {
-    listeners()
+    tcp_listeners()
         .map(|(address, _)| address)
         .filter(|address| address.port() == port && !address.ip().is_loopback())
         .collect()
-}
-
-/// All listening TCP sockets, each with its inode.
-fn listeners() -> impl Iterator<Item = (SocketAddr, u64)> {
-    sockets::tcp()
-        .into_iter()
-        .filter_map(|socket| match socket.local {
-            Some(Address::Ip(address)) if socket.is_listening => Some((address, socket.inode)),
-            _ => None,
-        })
 }
 
 /// Debian's and the snap's.

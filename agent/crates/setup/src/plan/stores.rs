@@ -492,12 +492,8 @@ fn package_of(unit: &str) -> Option<String> {
 }
 
 fn listeners(port: u16) -> Vec<SocketAddr> {
-    let listening = sockets::tcp().into_iter().filter(|own| own.is_listening);
-    let addresses = listening.filter_map(|socket| match socket.local {
-        Some(Address::Ip(address)) if address.port() == port => Some(address),
-        _ => None,
-    });
-    addresses.collect()
+    let addresses = sockets::tcp_listeners().map(|(address, _)| address);
+    addresses.filter(|address| address.port() == port).collect()
 }
 
 fn own_id(plan: &Plan, request: &Request) -> Result<Option<String>> {
