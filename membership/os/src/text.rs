@@ -3,6 +3,8 @@
 use std::io::{self, Read};
 use std::path::Path;
 
+use encoding_rs::UTF_8;
+
 /// The text of a file, without its byte order mark.
 pub fn read(path: &Path) -> io::Result<String> {
     read_from(crate::paths::open(path)?)
@@ -17,25 +19,19 @@ pub fn read_from(mut file: impl Read) -> io::Result<String> {
 
 /// Like [`read`], for a file's content.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => str::from_utf8(rest).ok().map(str::to_owned),
-    };
-    let message = "it is neither UTF-8 nor UTF-16 text";
-    text.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, message))
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    if is_malformed {
+        let message = "it is neither UTF-8 nor UTF-16 text";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+    }
+    Ok(text.into_owned())
 }
 
-/// The content of a PEM file as its parser needs it. The lines between its entries may have any encoding.
-pub fn pem(bytes: Vec<u8>) -> Vec<u8> {
-    decode(&bytes).map_or(bytes, String::into_bytes)
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let (pairs, []) = bytes.as_chunks() else {
-        return None;
-    };
-    String::from_utf16(&Vec::from_iter(pairs.iter().copied().map(unit))).ok()
+/// The content of a PEM file as its parser needs it. The lines between its entries may have any encoding, so
+/// malformed bytes are replaced. The parser refuses a replacement within an entry.
+pub fn pem(bytes: &[u8]) -> Vec<u8> {
+    let (text, ..) = UTF_8.decode(bytes);
+    text.into_owned().into_bytes()
 }
 
 #[cfg(test)]
@@ -54,6 +50,12 @@ mod tests {
         ] {
             assert_eq!(decode(&bytes).unwrap(), text);
         }
+    }
+
+    #[test]
+    fn a_pem_file_may_have_a_comment_in_another_encoding() {
+        let text = pem(b"# \xc1\xba\n-----BEGIN CERTIFICATE-----\n");
+        assert!(text.ends_with(b"\n-----BEGIN CERTIFICATE-----\n"));
     }
 
     #[test]

@@ -395,7 +395,7 @@ fn read<T: PemObject>(
             path: path.to_owned(),
         });
     }
-    let text = basic_os::text::pem(text);
+    let text = basic_os::text::pem(&text);
     let entries: Result<Vec<T>, pem::Error> = T::pem_slice_iter(&text).collect();
     let entries = entries.map_err(|source| CertificateFileError::Damaged {
         setting,

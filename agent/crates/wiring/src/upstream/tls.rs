@@ -215,7 +215,7 @@ fn listed(file: &Path, provider: &Arc<CryptoProvider>) -> Result<Trust, Encrypte
         source,
     };
     let bytes = paths::read(file).map_err(|error| unusable(pem::Error::Io(error)))?;
-    let text = basic_os::text::pem(bytes);
+    let text = basic_os::text::pem(&bytes);
     let found = CertificateDer::pem_slice_iter(&text);
     let listed: Vec<_> = found.collect::<Result<_, _>>().map_err(unusable)?;
     if listed.is_empty() {

@@ -155,7 +155,7 @@ fn tls(url: &DatabaseUrl) -> Result<MakeRustlsConnect> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(match &url.ca_file {
         Some(path) => std::fs::read(path)
-            .map(basic_os::text::pem)
+            .map(|bytes| basic_os::text::pem(&bytes))
             .map_err(rustls::pki_types::pem::Error::Io)
             .and_then(|text| CertificateDer::pem_slice_iter(&text).collect())
             .map_err(|error| {

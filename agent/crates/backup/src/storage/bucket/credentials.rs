@@ -30,7 +30,7 @@ impl Credentials {
     fn parse(text: &str) -> Result<Self, &'static str> {
         let mut values = BTreeMap::new();
         let mut is_default = true;
-        for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
+        for line in text.lines().map(str::trim) {
             if line.starts_with('[') {
                 is_default = line == "[default]";
             } else if let Some((name, value)) = line.split_once('=').filter(|_| is_default) {
@@ -64,7 +64,7 @@ mod tests {
     #[test]
     fn both_credential_formats_are_read_and_other_profiles_are_ignored() {
         for text in [
-            "\u{feff}[default]\r\naws_access_key_id = a\r\naws_secret_access_key = b=\r\n[x]\r\naws_access_key_id = c",
+            "[default]\r\naws_access_key_id = a\r\naws_secret_access_key = b=\r\n[x]\r\naws_access_key_id = c",
             "# AWS_ACCESS_KEY_ID=c\nexport AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=\"b=\"",
         ] {
             let Credentials { id, secret, token } = Credentials::parse(text).unwrap();
