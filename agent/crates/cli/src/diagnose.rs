@@ -1,7 +1,6 @@
 //! `doctor`: checks this host for problems. It needs no running agent and changes nothing.
 
 use std::fmt::Write as _;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::builder::UnknownArgumentValueParser;
@@ -88,8 +87,8 @@ impl Operator for Output {
         Self::ask(self, question)
     }
 
-    fn examine(&mut self, config: Config, http_listen: Option<SocketAddr>) -> Result<bool, Error> {
-        let mut report = block_on(doctor::examine_setup(config, http_listen))?;
+    fn examine(&mut self, config: Config) -> Result<bool, Error> {
+        let mut report = block_on(doctor::examine_setup(config))?;
         report.checks.retain(|check| check.verdict != Verdict::Ok);
         for line in describe(&report.checks, self).lines() {
             self.remark(line);

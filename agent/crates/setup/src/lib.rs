@@ -39,8 +39,6 @@ pub mod systemd;
 pub mod takeover;
 pub mod uninstall;
 
-use std::net::SocketAddr;
-
 use basic_agent_backup::Console;
 use basic_agent_config::{Config, Printable};
 
@@ -57,7 +55,7 @@ pub trait Operator: Console {
     fn ask(&mut self, question: &str) -> String;
 
     /// Runs `doctor`'s checks of a new node, and shows those that need attention. Returns false if one has failed.
-    fn examine(&mut self, config: Config, http_listen: Option<SocketAddr>) -> Result<bool, Error>;
+    fn examine(&mut self, config: Config) -> Result<bool, Error>;
 }
 
 /// Runs a step on this thread, which is enough for one request at a time.

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use basic_agent_config::{Config, Settings};
+use basic_agent_config::Settings;
 use basic_os::paths::{self, Intent};
 
 use crate::{Error, Operator};
@@ -38,7 +38,7 @@ pub(crate) fn check_ports(settings: &Settings, output: &mut dyn Operator) -> Res
     let mut config = settings.clone();
     config.database.url = None;
     config.database.server = None;
-    examine(config, settings, true, output)
+    check_config(&config, true, output)
 }
 
 /// Checks the ports, the database and the app.
@@ -47,16 +47,7 @@ pub(crate) fn check_config(
     is_strict: bool,
     output: &mut dyn Operator,
 ) -> Result<(), Error> {
-    examine(settings.clone(), settings, is_strict, output)
-}
-
-fn examine(
-    config: Config,
-    settings: &Settings,
-    is_strict: bool,
-    output: &mut dyn Operator,
-) -> Result<(), Error> {
-    if !output.examine(config, settings.https.http_listen)? && is_strict {
+    if !output.examine(settings.clone())? && is_strict {
         return Err(PreflightError::Failed.into());
     }
     Ok(())

@@ -41,7 +41,6 @@ pub(crate) mod trust;
 #[cfg(test)]
 mod tests;
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use http::HeaderMap;
@@ -154,15 +153,7 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
     }
     // Check the ports before the others, because the check of the advertised address binds one of
     // them again.
-    let ports = limited(
-        "ports",
-        ports::examine(
-            &subject,
-            settings.https.http_listen,
-            settings.redis.as_ref(),
-        ),
-    )
-    .await;
+    let ports = limited("ports", ports::examine(&subject, settings.redis.as_ref())).await;
     if StandbyFiles::in_data_dir(&subject.config.node.data_dir).exist() {
         checks.extend(ports);
         checks.extend(limited("data directory", data_dir::examine(&subject, &identity)).await);
@@ -195,7 +186,7 @@ pub(crate) async fn examine_with(sources: &Sources, credentials: &HeaderMap) -> 
 }
 
 /// The checks of a node that is about to be set up: its ports, its database and its app.
-pub(crate) async fn examine_setup(config: Config, http_listen: Option<SocketAddr>) -> Report {
+pub(crate) async fn examine_setup(config: Config) -> Report {
     let subject = Subject {
         at_api: running::probe(config.api.listen, &HeaderMap::new()).await,
         id: data_dir::id(&config, &data_dir::identity(&config.node.data_dir)),
@@ -203,7 +194,7 @@ pub(crate) async fn examine_setup(config: Config, http_listen: Option<SocketAddr
         connector: None,
         config,
     };
-    let mut checks = limited("ports", ports::examine(&subject, http_listen, None)).await;
+    let mut checks = limited("ports", ports::examine(&subject, None)).await;
     checks.extend(limited("database", database::examine(&subject)).await);
     if subject.config.launch.command.words().is_empty() {
         // The app may be started later.

@@ -34,11 +34,7 @@ enum Found {
 }
 
 /// Tries each port for a moment.
-pub(super) async fn examine(
-    subject: &Subject,
-    http_listen: Option<SocketAddr>,
-    redis: Option<&RedisConfig>,
-) -> Vec<Check> {
+pub(super) async fn examine(subject: &Subject, redis: Option<&RedisConfig>) -> Vec<Check> {
     let config = &subject.config;
     let port = |name, key, address, half| Port {
         name,
@@ -71,8 +67,10 @@ pub(super) async fn examine(
         .access
         .probe_listen
         .map(|address| port("probe port", "[api] probe_listen", address, Half::Tcp));
-    let http =
-        http_listen.map(|address| port("HTTP port", "[proxy] http_listen", address, Half::Tcp));
+    let http = config
+        .https
+        .http_listen
+        .map(|address| port("HTTP port", "[proxy] http_listen", address, Half::Tcp));
     let redis = redis.map(|RedisConfig { url, .. }| {
         let host = url.host.parse().unwrap_or([127, 0, 0, 1].into());
         port(
