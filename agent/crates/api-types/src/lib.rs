@@ -3,11 +3,6 @@
 //! A client may be older or newer than the agent, so responses ignore unknown fields and default missing ones.
 //! Requests reject unknown fields. Times are RFC 3339; fields that end in `_ms` are milliseconds.
 
-#![allow(
-    missing_docs,
-    reason = "fields are documented where the name does not say it all"
-)]
-
 pub mod access;
 pub mod alerts;
 pub mod app_reason;

@@ -12,11 +12,6 @@
 //! - `spares`: restores the volumes and images that a clean-up has deleted on a standby.
 //! - `release`: the return to one plain server.
 
-#![allow(
-    missing_docs,
-    reason = "the fields are those of the engine's and Compose's own formats"
-)]
-
 mod archives;
 mod commands;
 pub mod engine;

@@ -27,7 +27,6 @@ use crate::events::Events;
 
 /// The running parts that are observed.
 #[derive(Debug)]
-#[allow(missing_docs, reason = "the types document the fields")]
 pub struct Sources {
     /// The settings at startup.
     pub config: Config,

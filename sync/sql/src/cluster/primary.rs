@@ -17,7 +17,6 @@ use crate::replica::{Outcome, Plan};
 
 /// Topology `primary`. Each method stands in for that of [`Database`] with the same name.
 #[async_trait]
-#[expect(missing_docs, reason = "they are documented on `Database`")]
 pub trait Primary: Send + Sync {
     fn report(&self) -> Report;
     fn failover(&self) -> Failover;

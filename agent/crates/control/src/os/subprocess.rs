@@ -33,7 +33,6 @@ pub struct CommandHook {
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum CommandError {
     #[error("{program} cannot be run; correct {setting}")]
     Start {
