@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::access::AccessPolicy;
 use basic_agent_api_types::alerts::{ClusterFinding, ClusterFindings};
-use basic_agent_api_types::app_reason::AppReason;
 use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::members::Members;
@@ -340,9 +339,8 @@ fn members(status: &Report) -> String {
 fn app(status: &Report, findings: &[Finding], now: SystemTime) -> Option<String> {
     let app = reported(&status.app)?;
     let url = shown(&app.url);
-    if let (Some(true), Some(reason)) = (app.healthy, &app.reason)
-        && AppReason::parse(reason).is_waiting
-    {
+    // A healthy app has a reason only while its requests must wait.
+    if let (Some(true), Some(reason)) = (app.healthy, &app.reason) {
         return Some(format!("{url} is {}", shown(reason)));
     }
     // The writer announces an app as healthy until it fails, which includes a long start.

@@ -52,7 +52,6 @@ impl Service {
         }
     }
 
-    /// In the released form.
     pub(crate) fn status(&self) -> AppProcess {
         let state = self.state.borrow().clone();
         let error = self.error(&state);

@@ -29,7 +29,7 @@ pub(crate) use units::{
     Barrier, EnableAgent, MaskUnits, MaskedUnit, StartUnits, TakeUnits, TakenUnit,
 };
 
-/// The journal stores these, so a released variant must stay readable.
+/// The journal stores these, so a variant that any release has stored must stay readable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Step {
