@@ -344,10 +344,12 @@ impl Cli {
                 Ok(basic_agent_setup::journal::undo_interrupted(&journal)?)
             }
             Command::AwaitUndo { guardian } => basic_agent_setup::journal::await_undo(guardian),
-            Command::WatchWrites { socket } => basic_agent_setup::inventory::watch_writes(&socket)
-                .map_err(|error| CliError::Agent(error.into())),
+            Command::WatchWrites { socket } => {
+                basic_agent_inspect::inventory::watch_writes(&socket)
+                    .map_err(|error| CliError::Agent(error.into()))
+            }
             Command::NetworkHelper { request } => {
-                basic_agent_setup::public::helper::serve(&request)
+                basic_agent_inspect::site::helper::serve(&request)
                     .map_err(|error| CliError::Agent(error.into()))
             }
             Command::MirrorHelper { request } => basic_agent_mirror::node::helper::serve(&request)

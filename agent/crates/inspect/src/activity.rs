@@ -6,7 +6,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::process::Process;
+use basic_agent_host::process::Process;
 
 /// A health check's own connection is closed again after this time.
 const CHECK_TIME: Duration = Duration::from_millis(300);

@@ -7,17 +7,17 @@ use std::path::PathBuf;
 
 use basic_agent_config::AppUrl;
 use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::process::Process;
+use basic_agent_host::sockets::{Address, Socket};
 use basic_agent_host::system;
 use serde::{Deserialize, Serialize};
 
 use super::front::Front;
 use super::front::pool::{self, Pool};
 use super::names;
-use super::process::Process;
 use super::roots::Account;
 use super::service::{Connection, Server};
-use super::sockets::{self, Address, Socket};
-use basic_agent_host::units;
+use basic_agent_host::{sockets, units};
 
 /// The socket files of the system's own services, such as the journal.
 const SYSTEM_SOCKETS: [&str; 5] = [

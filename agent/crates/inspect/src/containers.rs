@@ -6,20 +6,20 @@ use std::net::IpAddr;
 use std::time::SystemTime;
 
 use basic_agent_api_types::finding::{Finding, Kind};
+use basic_agent_api_types::inspection::InventoryEntry as Entry;
 use basic_agent_compose::Compose;
 use basic_agent_compose::engine::{Container, Listed, MountPoint, PROJECT_LABEL};
 use basic_agent_compose::server::Server;
 use basic_agent_config::{RunOn, Settings};
 use basic_agent_control::os::addresses;
+use basic_agent_host::process::Process;
+use basic_agent_host::sockets::{self, Address};
 
 use super::findings::unreplicated;
 use super::neighbors::MEMCACHED;
-use super::process::Process;
 use super::service::Service;
-use super::sockets::{self, Address};
 use super::unmanaged::configure;
 use super::{mounted, unmanaged};
-use crate::inventory::Entry;
 use crate::site::listeners::Listener;
 
 /// The database servers in the containers of this host.

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_config::Schedule;
 use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::process::Process;
 
 use super::files::small_text;
 use super::names::{file_name, has_whole};
-use super::process::Process;
 use super::roots::{entries, matching};
 
 const SPOOLS: [&str; 2] = ["/var/spool/cron/crontabs", "/var/spool/cron"];

@@ -1,6 +1,6 @@
 //! Why something on the host cannot be described.
 
-use crate::process::Process;
+use basic_agent_host::process::Process;
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::Settings;
+use basic_agent_host::sockets::Address;
 
 use super::service::{Connection, Service};
-use super::sockets::Address;
 use super::unmanaged;
 
 /// The subjects of the signs that an app expects to be alone. Other subjects are paths or addresses.

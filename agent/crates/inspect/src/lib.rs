@@ -45,11 +45,4 @@ pub mod unmanaged;
 pub mod update;
 pub mod volumes;
 
-pub use basic_agent_host::{process, sockets};
-pub use basic_agent_wiring::ownership;
 pub use error::Error;
-
-/// What the set-up has recorded about the app.
-pub mod installation {
-    pub use basic_agent_config::Installation;
-}

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use basic_agent_api_types::finding::Finding;
+use basic_agent_api_types::inspection::{InventoryClass as Class, InventoryEntry as Entry};
 use basic_agent_compose::Compose;
 use basic_agent_compose::engine::{Container, MountPoint};
 use basic_agent_compose::server::Server;
@@ -17,7 +18,6 @@ use super::names::{self, file_name};
 use super::unmanaged::advice_for_directory;
 use super::volumes;
 use crate::inventory::suggest::{self, Harmless};
-use crate::inventory::{Class, Entry};
 
 /// What a container writes this soon after its start, it writes at every start.
 const START: Duration = Duration::from_secs(3);

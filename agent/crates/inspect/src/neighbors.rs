@@ -4,10 +4,10 @@ use std::collections::HashMap;
 
 use super::app::App;
 use super::names;
-use super::process::Process;
 use super::service::Service;
-use super::sockets::{self, Address};
-use basic_agent_host::units;
+use basic_agent_host::process::Process;
+use basic_agent_host::sockets::Address;
+use basic_agent_host::{sockets, units};
 
 /// Programs that hold connections for others.
 const BROKERS: [&str; 4] = ["basic-agent", "pgbouncer", "proxysql", "systemd"];

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use basic_agent_host::facts::{Unknown, observe};
 use basic_agent_host::files::PathFacts as _;
 use basic_agent_host::files::{self, Kind, Stat};
+use basic_agent_host::process::Process;
 use serde::{Deserialize, Serialize};
 use wildmatch::WildMatch;
 
 use super::app::{App, Usage};
 use super::names::{self, file_name};
-use super::process::Process;
 use crate::inventory::suggest;
 use basic_os::paths::Intent;
 

@@ -2,10 +2,9 @@
 
 use std::fmt;
 
+use basic_agent_host::process::Process;
+use basic_agent_host::sockets::{Address, Socket};
 use serde::{Deserialize, Serialize};
-
-use super::process::Process;
-use super::sockets::{Address, Socket};
 
 /// A kind of server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -68,9 +68,9 @@ impl Error {
     }
 }
 
-impl From<crate::inspect::Error> for Error {
-    fn from(error: crate::inspect::Error) -> Self {
-        use crate::inspect::Error as Inspection;
+impl From<basic_agent_inspect::Error> for Error {
+    fn from(error: basic_agent_inspect::Error) -> Self {
+        use basic_agent_inspect::Error as Inspection;
         let next = match error {
             Inspection::ServerWithoutUnit(_) => "stop it, and start it with systemctl",
             Inspection::ServerWithoutFile(_) => {

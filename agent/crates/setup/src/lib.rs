@@ -42,8 +42,6 @@ pub mod uninstall;
 use basic_agent_backup::Console;
 use basic_agent_config::{Config, Printable};
 
-pub use basic_agent_inspect as inspect;
-pub use basic_agent_inspect::{fetch, inventory};
 pub use error::{Error, Refusal, SetupError};
 
 /// The person who runs the set-up.

@@ -11,6 +11,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use basic_agent_config::{Loaded, REHEARSAL_LABEL};
+use basic_agent_inspect::fetch;
 use basic_agent_wiring::redis::settings as redis_access;
 use basic_primary::redis;
 use rustix::process::{Pid, Signal, kill_process};
@@ -19,7 +20,7 @@ use toml_edit::{DocumentMut, InlineTable, table, value};
 use crate::apply::verify::further_activity;
 use crate::error::{Error, Result, about};
 use crate::node::own_program;
-use crate::{Operator, block_on, fetch};
+use crate::{Operator, block_on};
 
 const KEPT_TABLES: [&str; 8] = [
     "node",

@@ -20,7 +20,7 @@ use basic_os::paths;
 use basic_os::program::Program;
 
 use crate::error::{Error, Result, SetupError};
-pub(crate) use crate::inspect::unmanaged::quoted;
+pub(crate) use basic_agent_inspect::unmanaged::quoted;
 
 /// Name of the configuration file where none is given.
 pub const FILE_DEFAULT: &str = "basic-agent.toml";

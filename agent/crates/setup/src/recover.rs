@@ -7,11 +7,11 @@ use std::process::Stdio;
 use basic_agent_backup::continuous::Location;
 use basic_agent_backup::restore::{Purpose, Recovery, Remainder};
 use basic_agent_backup::standby::StandbyFiles;
+use basic_agent_inspect::roots::Account;
 use basic_os::paths::{self, Intent};
 use jiff::Timestamp;
 
 use crate::error::{Error, Result, about, refuse};
-use crate::inspect::roots::Account;
 use crate::loader::Loader;
 use crate::node::{NewNode, quoted};
 use crate::plan::{Client, Plan, Request};

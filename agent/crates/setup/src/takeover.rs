@@ -11,8 +11,9 @@ use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::inspect::process::Process;
 use basic_agent_config::Settings;
+use basic_agent_host::process::Process;
+use basic_agent_inspect::roots::Account;
 use basic_os::atomic::{directory_of, replace, sync_parent};
 use basic_os::paths::{self, Directory, Intent};
 use basic_os::process::User;
@@ -23,7 +24,6 @@ use tracing::info;
 use wildmatch::WildMatch;
 
 use crate::containers::ProjectTakeover;
-use crate::inspect::roots::Account;
 use crate::node::{line, quoted};
 use crate::plan::launch;
 use crate::systemd::service;
@@ -241,9 +241,10 @@ fn files_to_move(settings: &Settings) -> Vec<PathBuf> {
         .filter_map(|it| it.canonicalize().ok());
     let mut files = Vec::from_iter(sqlite_files(settings));
     for directory in directories {
-        files.extend(crate::inspect::volumes::files_in(&directory, &|path| {
-            is_ignored(settings, path)
-        }));
+        files.extend(basic_agent_inspect::volumes::files_in(
+            &directory,
+            &|path| is_ignored(settings, path),
+        ));
     }
     files
 }

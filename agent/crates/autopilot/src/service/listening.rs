@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::ServiceKind;
 use basic_agent_control::records::Table;
-use basic_agent_inspect::sockets::{listeners_beside, listening_ports};
+use basic_agent_host::sockets::{listeners_beside, listening_ports};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use basic_agent_api_types::app_reason::AppReason;
+use basic_agent_inspect::fetch;
 use basic_balancer::get::{GetError, HttpResponse, get};
 use basic_balancer::{HttpVersion, Target};
 use http::{HeaderMap, StatusCode};
@@ -13,7 +14,6 @@ use super::running::AtApi;
 use super::{Subject, blocking};
 use basic_agent_config::{AppConfig, AppUrl, HttpUrl};
 use basic_agent_host::sockets::tcp_holder;
-use basic_agent_setup::fetch;
 use basic_agent_wiring::settings;
 
 const NAME: &str = "app";

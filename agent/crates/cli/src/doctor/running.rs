@@ -9,7 +9,7 @@ use basic_agent_api_types::inspection::Inspection;
 use basic_agent_api_types::members::{Member, Members};
 use basic_agent_api_types::problem::MEDIA_TYPE;
 use basic_agent_api_types::status::Status;
-use basic_agent_setup::fetch::{API_TIMEOUT, understood};
+use basic_agent_inspect::fetch::{API_TIMEOUT, understood};
 use basic_balancer::Target;
 use basic_balancer::get::{self, GetError, HttpResponse};
 use http::HeaderMap;

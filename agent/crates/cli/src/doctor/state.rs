@@ -2,8 +2,8 @@
 
 use basic_agent_api_types::finding::Finding;
 use basic_agent_config::Settings;
-use basic_agent_setup::inspect::app::Hidden;
-use basic_agent_setup::inspect::coverage::{Inspector, is_dismissed};
+use basic_agent_inspect::app::Hidden;
+use basic_agent_inspect::coverage::{Inspector, is_dismissed};
 
 use super::report::Check;
 use super::{Subject, blocking};

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::process::Process;
 
 use super::directives::{self, Directive, Tree, flatten};
 use super::{Site, directory, local_address, option};
-use crate::process::Process;
 
 /// The usual server roots, each with its main file.
 const LAYOUTS: [(&str, &str); 3] = [

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
+use basic_agent_host::process::Process;
+
 use super::directives::{Directive, Tree};
 use super::{Site, authority, directory, local_address, option};
-use crate::process::Process;
 
 /// `None` if Caddy has its configuration from JSON or through its API.
 pub(crate) fn main_file(master: &Process) -> Option<PathBuf> {

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
+use basic_agent_host::process::Process;
+
 use super::directives::Directive;
 use super::{Site, local_address, option};
-use crate::process::Process;
 
 const SECTIONS: [&str; 10] = [
     "global",

@@ -21,12 +21,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::AppUrl;
+use basic_agent_host::process::Process;
+use basic_agent_host::sockets::Address;
 use basic_agent_host::system;
 
 use super::names::{self, file_name};
-use super::process::Process;
 use super::roots::entries;
-use super::sockets::Address;
 
 /// Names of a document root inside its project.
 const PUBLIC_NAMES: [&str; 9] = [

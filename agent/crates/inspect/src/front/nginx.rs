@@ -4,11 +4,11 @@ use std::mem::take;
 use std::path::{Path, PathBuf};
 
 use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::process::Process;
+use basic_agent_host::sockets::Address;
 
 use super::directives::{self, Directive, Tree, flatten};
 use super::{Site, authority, directory, local_address, option};
-use crate::process::Process;
-use crate::sockets::Address;
 
 const USUAL_FILES: [&str; 3] = [
     "/etc/nginx/nginx.conf",

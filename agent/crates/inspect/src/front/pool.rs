@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use basic_agent_host::process::Process;
+use basic_agent_host::sockets::Address;
 use basic_agent_host::{files, redact};
 
 use super::local_address;
-use crate::process::Process;
 use crate::roots::matching;
-use crate::sockets::Address;
 
 #[derive(Clone, Debug)]
 pub struct Pool {

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_host::files::PathFacts as _;
 use basic_agent_host::files::{self, Format, Kind, Stat};
+use basic_agent_host::process::Process;
 
 use super::tracked::Tracked;
 use crate::app::App;
 use crate::files::{DIRECTORY_ENTRIES_MAX, ENTRIES_MAX};
 use crate::names::{self, file_name};
-use crate::process::Process;
 use crate::roots::entries;
 
 /// How far below a directory the names of files may suggest a program.

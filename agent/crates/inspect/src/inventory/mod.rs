@@ -35,7 +35,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-pub use basic_agent_api_types::inspection::{InventoryClass as Class, InventoryEntry as Entry};
+use basic_agent_api_types::inspection::{InventoryClass as Class, InventoryEntry as Entry};
 use basic_agent_config::{Installation, Settings};
 use basic_agent_host::files::PathFacts as _;
 use tracing::{debug, warn};

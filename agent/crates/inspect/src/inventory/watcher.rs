@@ -24,10 +24,10 @@ use super::ledger::as_text;
 use super::protocol::{Doubt, HOLD, Report, Scope, Write, send};
 use super::suggest::{self, Harmless};
 use super::{holdings, links};
-use crate::process::Process;
 use crate::service::Service;
 use crate::{names, update};
 use basic_agent_host::mounts::Mounts;
+use basic_agent_host::process::Process;
 
 /// The counters below begin anew after this time.
 const PERIOD: Duration = Duration::from_secs(10);

@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::Settings;
+use basic_agent_wiring::ownership::NamedAccess;
 use basic_os::{account, paths};
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,6 @@ use super::configuration::{Configuration, HostedSite};
 use super::renewal::{ACME_SH, Renewal, certbot};
 use super::server::WebServer;
 use crate::front::text::Text;
-use crate::ownership::NamedAccess;
 
 /// The document root of the packages' own welcome pages.
 const PLACEHOLDER_ROOTS: [&str; 3] = ["/var/www/html", "/usr/share/nginx/html", "/usr/share/caddy"];

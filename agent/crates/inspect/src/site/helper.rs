@@ -10,6 +10,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
+use basic_agent_host::process::Process;
 use basic_os::{atomic, paths};
 use parking_lot::Mutex;
 use rustix::thread::{CapabilitySet, capabilities};
@@ -18,7 +19,6 @@ use serde::{Deserialize, Serialize};
 
 use super::firewall::{Firewall, Listings};
 use super::rules::{self, Rules};
-use crate::process::Process;
 use basic_agent_host::units::run;
 
 const DIRECTORY: &str = "/run/basic-agent-network";

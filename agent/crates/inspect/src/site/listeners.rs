@@ -8,15 +8,14 @@ use basic_agent_api_types::public::AddressStatus;
 use basic_agent_compose::engine::Container;
 use basic_agent_compose::project::Project;
 use basic_agent_config::{AppUrl, RunOn, Settings};
+use basic_agent_host::process::Process;
+use basic_agent_host::sockets::{Address, EPHEMERAL_MIN, Socket};
 
 use super::configuration::{Configuration, is_loopback, split_address};
 use super::files::leads_to_app;
 use super::server::{HTTP, HTTPS};
 use crate::front::local_address;
 use crate::names;
-use crate::process::Process;
-use crate::sockets::EPHEMERAL_MIN;
-use crate::sockets::{Address, Socket};
 
 /// A port of the app or of a service.
 #[derive(Clone, Debug, PartialEq)]

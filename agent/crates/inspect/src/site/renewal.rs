@@ -9,12 +9,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use basic_agent_config::Settings;
 use basic_agent_wiring::named_file::{self, NamedFile};
+use basic_agent_wiring::ownership::NamedAccess;
 use basic_os::paths;
 use basic_os::process::is_executable;
 use serde::{Deserialize, Serialize};
 
 use crate::front::text::Text;
-use crate::ownership::NamedAccess;
 use crate::roots::matching;
 
 /// The name of acme.sh's job, and of its home among the directories. Those of its installed certificates begin with it.

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::{Settings, WebServerKind};
+use basic_agent_host::process::Process;
+use basic_agent_host::sockets::tcp_listeners;
 use basic_os::process::is_executable;
 use serde::{Deserialize, Serialize};
 
@@ -11,8 +13,6 @@ use super::configuration::Configuration;
 use crate::error::{Error, Result};
 use crate::front::haproxy;
 use crate::front::{apache, caddy, nginx};
-use crate::process::Process;
-use crate::sockets::tcp_listeners;
 use basic_agent_host::units;
 
 pub const HTTP: u16 = 80;

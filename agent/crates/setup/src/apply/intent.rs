@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use basic_agent_backup::restore::Purpose;
 use basic_agent_compose::server::Server;
 use basic_agent_config::Installation;
+use basic_agent_host::process::Process;
+use basic_agent_inspect::roots::Account;
 
 use crate::configure::change::NamedAccess;
 use crate::error::Result;
-use crate::inspect::process::Process;
-use crate::inspect::roots::Account;
 use crate::node::NewNode;
 use crate::plan::{AgentAccount, Origin, Plan, Request};
 use crate::steps::{CommentOut, Goal, ManagedData, Project, Step};

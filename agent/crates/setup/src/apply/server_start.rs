@@ -4,12 +4,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_config::Settings;
+use basic_agent_inspect::fetch;
 use basic_sql::{Report, State};
 
 use super::waiting::Waiting;
 use crate::error::{Error, Result};
 use crate::systemd::failure;
-use crate::{Operator, block_on, fetch, shown};
+use crate::{Operator, block_on, shown};
 
 const START_MAX: Duration = Duration::from_secs(120);
 /// The agent may have found the plain server still running, and then tries again only after its backoff.

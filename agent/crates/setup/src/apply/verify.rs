@@ -8,6 +8,7 @@ use basic_agent_api_types::safety::Safety;
 use basic_agent_api_types::status::Status;
 use basic_agent_backup::restore::{Purpose, Recovery};
 use basic_agent_config::{ProbeMode, Settings};
+use basic_agent_inspect::fetch;
 use basic_agent_wiring::databases::advice_for;
 use basic_agent_wiring::primary;
 
@@ -16,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::plan::Client;
 use crate::steps::Goal;
 use crate::systemd::failure;
-use crate::{Operator, block_on, fetch, preflight, shown};
+use crate::{Operator, block_on, preflight, shown};
 
 /// How long something may be wrong after the start.
 const TROUBLE_MAX: Duration = Duration::from_secs(120);

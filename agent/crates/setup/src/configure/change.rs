@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use super::edits::Edit;
 use super::server::NewServer;
 use crate::error::{Error, Result, about, refuse};
-pub(crate) use crate::inspect::ownership::NamedAccess;
 use crate::public::site::SiteFiles;
+pub(crate) use basic_agent_wiring::ownership::NamedAccess;
 
 /// A node that has missed more changes than this gets a finding about its settings instead.
 const RECORDS_MAX: usize = 64;

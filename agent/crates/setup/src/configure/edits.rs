@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use basic_agent_config::by_name;
+use basic_agent_inspect::names::file_name;
 use serde::{Deserialize, Serialize};
 use toml_edit::{DocumentMut, InlineTable, Item, Table, TableLike, Value};
 
 use crate::error::{Error, Result, refuse};
-use crate::inspect::names::file_name;
 
 pub type Key = Vec<String>;
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::{LiveConfig, Loaded};
+use basic_agent_inspect::fetch;
 use basic_agent_wiring::directories::origins;
 use basic_os::account::Account;
 use basic_os::process::is_executable;
@@ -27,7 +28,7 @@ use crate::steps::{
 };
 use crate::systemd::host_file::{self, Content, HostFile};
 use crate::systemd::service::{CONFIG, DROP_IN, Service};
-use crate::{Operator, block_on, fetch};
+use crate::{Operator, block_on};
 
 /// `backup setup` keeps these in a file of its own, which overrides the configuration file.
 const STORAGE_KEYS: [&str; 7] = [

@@ -10,6 +10,7 @@
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::Settings;
+use basic_agent_host::sockets::Address;
 use basic_agent_wiring::databases::AWAITED_SOURCE_FILE;
 use basic_agent_wiring::primary;
 use basic_primary::StoredData;
@@ -26,7 +27,6 @@ use crate::apply::servers::{self, Requirements};
 use crate::apply::{checks, units};
 use crate::error::{Error, Obstacles, Result, about, refuse};
 use crate::host::real::RealHost;
-use crate::inspect::sockets::Address;
 use crate::node::{self, NewNode};
 use crate::plan::added_server::{self, AddedServer, Target};
 use crate::reach::{self, Survey};

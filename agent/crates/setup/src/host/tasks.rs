@@ -335,7 +335,7 @@ fn release_data(host: &mut RealHost<'_, '_>, data: &ManagedData) -> Result<()> {
         // In /tmp, Redis could not replace a socket of root's.
         redis.socket.iter().try_for_each(|it| host.remove(it))?;
     }
-    let removed = crate::public::helper::remove();
+    let removed = basic_agent_inspect::site::helper::remove();
     if let Some(configuration) = &data.database {
         // One server's failure must not keep the others from being released.
         let names = data

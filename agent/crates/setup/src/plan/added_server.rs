@@ -5,6 +5,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use basic_agent_config::Settings;
+use basic_agent_host::process::Process;
+use basic_agent_host::sockets::{self, Address};
+use basic_agent_inspect::service::{Server, Service};
 use basic_sql::DatabaseUrl;
 
 use super::account::{self, AgentAccount};
@@ -14,9 +17,6 @@ use super::decisions::Plan;
 use super::server::LocalServer;
 use super::{Error, Origin, Request, Result, about, refuse};
 use crate::configure::edits::{self, Edit};
-use crate::inspect::process::Process;
-use crate::inspect::service::{Server, Service};
-use crate::inspect::sockets::{self, Address};
 use crate::systemd::service::CONFIG;
 
 const AS_GIVEN: &str = "as given";

@@ -161,7 +161,7 @@ impl Recorded {
         for (_, value) in &mut self.headers {
             value.truncate(value.find(['?', ';']).unwrap_or(value.len()));
         }
-        let recipes = crate::inspect::recipes::all();
+        let recipes = basic_agent_inspect::recipes::all();
         let marks = recipes.iter().filter_map(|it| it.get("response")?.as_str());
         self.body = marks.filter(|it| self.body.contains(it)).collect();
         self

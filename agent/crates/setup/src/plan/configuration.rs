@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use crate::inspect::app::{App, Usage};
-use crate::inspect::front::local_address;
-use crate::inspect::names::{self, file_name};
-use crate::inspect::roots::{Roots, children, entries as entries_of, matching, program_names};
-use crate::inspect::sockets::Address;
 use basic_agent_host::facts::observe_secret;
 use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::sockets::Address;
 use basic_agent_host::{files, redact};
+use basic_agent_inspect::app::{App, Usage};
+use basic_agent_inspect::front::local_address;
+use basic_agent_inspect::names::{self, file_name};
+use basic_agent_inspect::roots::{Roots, children, entries as entries_of, matching, program_names};
 use basic_os::paths::Intent;
 use basic_sql::DatabaseUrl;
 

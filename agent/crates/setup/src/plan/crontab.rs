@@ -5,16 +5,16 @@ use std::path::Path;
 use basic_agent_config::ComposeConfig;
 use basic_agent_host::files::PathFacts as _;
 use basic_agent_host::system;
+use basic_agent_inspect::cron_environment::PamEnvironment;
+use basic_agent_inspect::crontab::{Daemon, Line, Task, all, is_cronie};
+use basic_agent_inspect::marks::{Evidence, Marks, dumps_database, runs_in_project};
+use basic_agent_inspect::names::file_name;
+use basic_agent_inspect::roots::Account;
+use basic_agent_inspect::unmanaged::{ADVICE_FOR_LINE, IN_PROJECT};
 use toml_edit::{Array, Item, Table, value};
 
 use super::decisions::{Plan, as_text};
 use super::{Request, Result, launch, refuse};
-use crate::inspect::cron_environment::PamEnvironment;
-use crate::inspect::crontab::{Daemon, Line, Task, all, is_cronie};
-use crate::inspect::marks::{Evidence, Marks, dumps_database, runs_in_project};
-use crate::inspect::names::file_name;
-use crate::inspect::roots::Account;
-use crate::inspect::unmanaged::{ADVICE_FOR_LINE, IN_PROJECT};
 
 /// `init`: makes a job of each line that is certainly the app's, and names those that may be.
 pub(super) fn decide(

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use crate::inspect::service::{Server, Service};
-use crate::inspect::sockets::{self, Address};
 use basic_agent_host::files::PathFacts as _;
-use basic_agent_host::system;
+use basic_agent_host::sockets::Address;
+use basic_agent_host::{sockets, system};
+use basic_agent_inspect::service::{Server, Service};
 use basic_sql::{DatabaseUrl, Endpoint};
 
 use super::decisions::{Plan, as_text};

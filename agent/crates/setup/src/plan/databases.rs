@@ -3,6 +3,8 @@
 //! Left alone, each host would have such a server of its own, and the rows would scatter.
 
 use basic_agent_config::FURTHER_DATABASES_MAX;
+use basic_agent_host::sockets::{self, Address};
+use basic_agent_inspect::service::Server;
 use basic_sql::DatabaseUrl;
 use toml_edit::Item;
 
@@ -11,8 +13,6 @@ use super::decisions::Plan;
 use super::observe::Observed;
 use super::server::LocalServer;
 use super::{Error, Request, Result, refuse, units};
-use crate::inspect::service::Server;
-use crate::inspect::sockets::{self, Address};
 
 pub(super) const FAMILY: &str = "databases";
 const NAME_CHARS_MAX: usize = 32;

@@ -7,12 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use crate::inspect::names::{self, file_name};
-use crate::inspect::roots::{children, entries};
-use crate::inventory::code::{Code, looks_like_code};
-use crate::inventory::suggest::{self, Harmless};
 use basic_agent_host::files::Kind;
 use basic_agent_host::files::PathFacts as _;
+use basic_agent_inspect::inventory::code::{Code, looks_like_code};
+use basic_agent_inspect::inventory::suggest::{self, Harmless};
+use basic_agent_inspect::names::{self, file_name};
+use basic_agent_inspect::roots::{children, entries};
 use toml_edit::{Array, InlineTable};
 
 use super::decisions::{Plan, as_text};

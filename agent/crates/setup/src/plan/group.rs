@@ -5,6 +5,16 @@
 
 use std::path::Path;
 
+use basic_agent_host::process::Process;
+use basic_agent_host::sockets::{self, Address};
+use basic_agent_inspect::app::App;
+use basic_agent_inspect::crontab::{self as crontabs, Line};
+use basic_agent_inspect::marks::{Evidence, Marks, paths_in};
+use basic_agent_inspect::names;
+use basic_agent_inspect::neighbors::{self, Neighbor};
+use basic_agent_inspect::roots::Account;
+use basic_agent_inspect::units::{Catalog, Unit};
+use basic_agent_inspect::unmanaged::{ADVICE_FOR_PROCESS, advice_for_unit};
 use basic_sql::DatabaseUrl;
 use toml_edit::{Item, Table, value};
 
@@ -12,16 +22,6 @@ use super::client::Client;
 use super::decisions::Plan;
 use super::observe::Observed;
 use super::{Request, Result, crontab, health, units};
-use crate::inspect::app::App;
-use crate::inspect::crontab::{self as crontabs, Line};
-use crate::inspect::marks::{Evidence, Marks, paths_in};
-use crate::inspect::names;
-use crate::inspect::neighbors::{self, Neighbor};
-use crate::inspect::process::Process;
-use crate::inspect::roots::Account;
-use crate::inspect::sockets::{self, Address};
-use crate::inspect::units::{Catalog, Unit};
-use crate::inspect::unmanaged::{ADVICE_FOR_PROCESS, advice_for_unit};
 
 /// Programs that a person has open in the app's directory.
 const INTERACTIVE: [&str; 9] = [

@@ -6,6 +6,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use basic_agent_config::AppConfig;
+use basic_agent_host::process::Process;
+use basic_agent_host::sockets::Address;
+use basic_agent_inspect::roots::entries;
 use http::StatusCode;
 
 use super::client::Client;
@@ -13,9 +16,6 @@ use super::decisions::Plan;
 use super::observe::Observed;
 use super::recipe::Recipe;
 use super::{Request, Result, refuse};
-use crate::inspect::process::Process;
-use crate::inspect::roots::entries;
-use crate::inspect::sockets::Address;
 
 const PATHS: [&str; 12] = [
     "/health",

@@ -6,18 +6,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use basic_agent_api_types::finding::Finding;
+use basic_agent_api_types::inspection::{InventoryClass as Class, InventoryEntry as Entry};
 use basic_agent_host::files::PathFacts as _;
+use basic_agent_inspect::app::Hidden;
+use basic_agent_inspect::coverage::{Inspector, is_dismissed};
+use basic_agent_inspect::inventory::scan::Scan;
+use basic_agent_inspect::inventory::{self, Inventory};
+use basic_agent_inspect::names::file_name;
 use parking_lot::Mutex;
 use toml_edit::{Array, InlineTable};
 
 use super::decisions::{Plan, as_text};
 use super::{Origin, Request, Result, node_of};
 use crate::configure::edits;
-use crate::inspect::app::Hidden;
-use crate::inspect::coverage::{Inspector, is_dismissed};
-use crate::inspect::names::file_name;
-use crate::inventory::scan::Scan;
-use crate::inventory::{self, Class, Entry, Inventory};
 use crate::node::NewNode;
 use crate::{Operator, shown};
 

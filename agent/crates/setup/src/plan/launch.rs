@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::env;
 use std::path::PathBuf;
 
-use crate::inspect::app::App;
-use crate::inspect::names;
-use crate::inspect::process::Process;
-use crate::inspect::roots::Account;
 use basic_agent_config::SHARED_ENVIRONMENT;
 use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::process::Process;
 use basic_agent_host::system;
+use basic_agent_inspect::app::App;
+use basic_agent_inspect::names;
+use basic_agent_inspect::roots::Account;
 use toml_edit::Array;
 
 use super::decisions::Plan;

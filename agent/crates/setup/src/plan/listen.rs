@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
+use basic_agent_host::sockets::Address;
+use basic_agent_inspect::service::{Server, Service};
 use toml_edit::Array;
 
 use super::decisions::Plan;
-use crate::inspect::service::{Server, Service};
-use crate::inspect::sockets::Address;
 
 /// Sets `listen` in `table`, where `url` has the address `relay`.
 pub(super) fn keep(plan: &mut Plan, table: &str, server: &Server, relay: SocketAddr) {

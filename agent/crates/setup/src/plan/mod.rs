@@ -39,13 +39,13 @@ mod stores;
 
 use std::path::{Path, PathBuf};
 
-use crate::inspect::app::Hidden;
-use crate::inspect::containers;
-use crate::inspect::coverage::{Inspector, is_dismissed};
-use crate::inspect::neighbors::Neighbor;
-use crate::inspect::service::Service;
 use basic_agent_backup::restore::{Purpose, Recovery};
 use basic_agent_config::{Config, FlagValue, KEYS, SET};
+use basic_agent_inspect::app::Hidden;
+use basic_agent_inspect::containers;
+use basic_agent_inspect::coverage::{Inspector, is_dismissed};
+use basic_agent_inspect::neighbors::Neighbor;
+use basic_agent_inspect::service::Service;
 use basic_agent_wiring::choices::Choices;
 use basic_sql::DatabaseUrl;
 

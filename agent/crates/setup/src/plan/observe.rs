@@ -4,14 +4,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use basic_agent_host::facts::observe;
-
-use crate::inspect::app::{App, Hidden, Usage};
-use crate::inspect::files::Files;
-use crate::inspect::process::Process;
-use crate::inspect::roots::{Account, Roots, program_names};
-use crate::inspect::service::Server;
-use crate::inspect::sockets;
-use crate::inventory::scan::Scans;
+use basic_agent_host::process::Process;
+use basic_agent_host::sockets;
+use basic_agent_inspect::app::{App, Hidden, Usage};
+use basic_agent_inspect::files::Files;
+use basic_agent_inspect::inventory::scan::Scans;
+use basic_agent_inspect::roots::{Account, Roots, program_names};
+use basic_agent_inspect::service::Server;
 
 use super::client::Client;
 use super::configuration::Configuration;

@@ -3,13 +3,13 @@
 //! Those decisions examine the app where it is now, so the settings change only afterwards.
 
 use basic_agent_config::{HttpUrl, Settings};
+use basic_agent_inspect::app::App;
 use basic_agent_wiring::choices::Choices;
 
 use super::decisions::Plan;
 use super::{Origin, Request, Result, group};
 use crate::configure::edits;
 use crate::error::Error;
-use crate::inspect::app::App;
 use crate::node::{NewNode, flag};
 use crate::public::install::{self, Source};
 use crate::public::site::SiteFiles;

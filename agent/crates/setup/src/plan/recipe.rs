@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-use crate::inspect::roots::program_names;
 use basic_agent_host::files::PathFacts as _;
+use basic_agent_inspect::recipes::all;
+use basic_agent_inspect::roots::program_names;
 use basic_os::paths::Intent;
 use toml_edit::{Item, Table, value};
 
@@ -11,7 +12,6 @@ use super::Request;
 use super::client::Client;
 use super::decisions::Plan;
 use super::observe::Observed;
-use crate::inspect::recipes::all;
 
 /// The recipes that match an app.
 pub(super) struct Recipe(Vec<Table>);

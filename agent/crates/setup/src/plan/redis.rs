@@ -5,11 +5,11 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use crate::inspect::service::{Server, Service};
-use crate::inspect::sockets::{self, Address};
 use basic_agent_config::{Config, RedisConfig, SET};
 use basic_agent_host::facts::observe_secret;
 use basic_agent_host::redact::HIDDEN;
+use basic_agent_host::sockets::{self, Address};
+use basic_agent_inspect::service::{Server, Service};
 use basic_agent_wiring::redis::settings;
 use basic_os::paths;
 use basic_primary::redis;

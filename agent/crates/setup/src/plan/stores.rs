@@ -8,6 +8,13 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_host::facts::observe;
 use basic_agent_host::files::{self, Format};
+use basic_agent_host::process::Process;
+use basic_agent_host::sockets::{self, Address};
+use basic_agent_inspect::app::{App, Usage};
+use basic_agent_inspect::containers;
+use basic_agent_inspect::names::{self, file_name};
+use basic_agent_inspect::neighbors::{self, Neighbor};
+use basic_agent_inspect::service::{Server, Service};
 use basic_membership::Identity;
 use basic_sql::DatabaseUrl;
 use toml_edit::{Array, Item, Table};
@@ -16,13 +23,6 @@ use super::decisions::Plan;
 use super::observe::Observed;
 use super::{Error, NO_DATABASE, Request, Result, redis, refuse, units};
 use crate::error::SetupError;
-use crate::inspect::app::{App, Usage};
-use crate::inspect::containers;
-use crate::inspect::names::{self, file_name};
-use crate::inspect::neighbors::{self, Neighbor};
-use crate::inspect::process::Process;
-use crate::inspect::service::{Server, Service};
-use crate::inspect::sockets::{self, Address};
 
 const FAMILY: &str = "stores";
 /// The ports of web servers and mail relays. Every host runs its own, and their open files are no data of the app.

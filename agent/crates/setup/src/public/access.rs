@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use basic_agent_config::Settings;
+use basic_agent_host::sockets::has_ipv6;
 
 use super::configuration::Configuration;
 use super::decide::{Decided, Present};
@@ -12,7 +13,6 @@ use super::server::WebServer;
 use super::{openings, server};
 use crate::Refusal;
 use crate::error::{Error, Result};
-use crate::inspect::sockets::has_ipv6;
 
 /// For the host on which the ports are decided.
 pub(super) fn decide(

@@ -7,6 +7,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::Settings;
+use basic_agent_inspect::crontab::{self, Line, Task};
+use basic_agent_inspect::front::text::Text;
+use basic_agent_inspect::roots::{entries, matching};
+use basic_agent_inspect::site::renewal::{ACME_SH, assignments, words};
 use basic_os::atomic::directory_of;
 use toml_edit::Array;
 
@@ -14,10 +18,6 @@ use super::configuration::Configuration;
 use super::decide::Decided;
 use super::install::Source;
 use crate::error::{Refusal, Result, about};
-use crate::inspect::crontab::{self, Line, Task};
-use crate::inspect::front::text::Text;
-use crate::inspect::roots::{entries, matching};
-use crate::inspect::site::renewal::{ACME_SH, assignments, words};
 use crate::steps::{CommentOut, Step};
 
 /// With this in `[app] dismiss`, acme.sh stays as it is.

@@ -6,6 +6,9 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
 use basic_agent_config::{ForwardedPort, Installation, Settings};
+use basic_agent_host::sockets::Address;
+use basic_agent_inspect::app::Hidden;
+use basic_agent_inspect::coverage::Inspector;
 use toml_edit::{Array, DocumentMut, Value};
 
 use super::configuration::Configuration;
@@ -15,9 +18,6 @@ use super::site::SiteFiles;
 use super::{access, passthrough, project, visits};
 use crate::configure::edits::{self, Edit};
 use crate::error::{Obstacles, Result};
-use crate::inspect::app::Hidden;
-use crate::inspect::coverage::Inspector;
-use crate::inspect::sockets::Address;
 use crate::node::NewNode;
 
 /// A container's port other than 80 and 443 gets its replacement from here on.

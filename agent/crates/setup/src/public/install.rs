@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::{Settings, WebServerKind};
+use basic_agent_inspect::front::text::Text;
+use basic_agent_inspect::names::{self, file_name};
 use basic_agent_wiring::ownership::NamedAccess;
 use basic_os::atomic::directory_of;
 
@@ -15,8 +17,6 @@ use crate::apply::facts::Facts;
 use crate::error::{Error, Obstacles, Refusal, Result, about, refuse};
 use crate::host::real::RealHost;
 use crate::host::{Access, Host, Kind};
-use crate::inspect::front::text::Text;
-use crate::inspect::names::{self, file_name};
 use crate::steps::{EditSite, FileEdit, Step, Task};
 
 /// In the server's directory. It keeps the files that this host had in place of the cluster's.

@@ -26,17 +26,17 @@ pub(crate) mod web;
 use std::path::PathBuf;
 
 use basic_agent_config::{Installation, Loaded};
+use basic_agent_inspect::app::Hidden;
 
 use crate::configure::change::Change;
 use crate::configure::edits::{self, Edit};
 use crate::error::{Result, about, refuse};
-use crate::inspect::app::Hidden;
-pub(crate) use crate::inspect::site::{
-    configuration, files as site, firewall, listeners, openings, rules, server,
-};
-pub use crate::inspect::site::{helper, watch};
 use crate::plan::snapshot;
 use crate::{Operator, shown};
+use basic_agent_inspect::site::helper;
+pub(crate) use basic_agent_inspect::site::{
+    configuration, files as site, firewall, listeners, openings, rules, server,
+};
 
 /// The changes with which a running cluster gets its public addresses.
 pub struct Changes {

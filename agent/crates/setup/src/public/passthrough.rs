@@ -6,6 +6,8 @@ use std::path::Path;
 
 use basic_agent_config::{ForwardedPort, RunOn, Settings, WebServerKind};
 use basic_agent_control::os::addresses;
+use basic_agent_inspect::front::directives::Directive;
+use basic_agent_inspect::site::renewal::certbot;
 
 use super::configuration::{Configuration, split_address};
 use super::decide::{Decided, Present};
@@ -16,8 +18,6 @@ use super::site::SiteFiles;
 use super::{helper, web};
 use crate::Refusal;
 use crate::error::{Result, refuse};
-use crate::inspect::front::directives::Directive;
-use crate::inspect::site::renewal::certbot;
 
 const PORTS: [&str; 2] = ["public", "passthrough"];
 pub(super) const WEB_PORTS: [&str; 2] = ["public", "web_ports"];
@@ -155,7 +155,7 @@ fn decide_certificates(
         .secrets()
         .iter()
         .any(|path| path.starts_with(certbot::DIRECTORY))
-        || !crate::inspect::roots::entries(&renewals).is_empty();
+        || !basic_agent_inspect::roots::entries(&renewals).is_empty();
     let certificates = configuration
         .sites
         .iter()

@@ -1,10 +1,10 @@
 //! Checks that this host has the programs with which the cluster renews its certificates.
 
+use basic_agent_inspect::site::renewal::Renewal;
 use basic_os::process::is_executable;
 use basic_os::program::Program;
 
 use crate::error::{Error, Result, about};
-use crate::inspect::site::renewal::Renewal;
 
 /// Describes each thing that is missing. The plan of the services reports a host without certbot itself.
 pub(super) fn missing(renewal: &Renewal) -> Result<Vec<String>> {

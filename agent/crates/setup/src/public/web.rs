@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use basic_agent_config::{RunOn, Settings};
+use basic_agent_host::sockets::{self, Address};
+use basic_agent_inspect::site::renewal::certbot;
 use toml_edit::Array;
 
 use super::configuration::{Configuration, HostedSite};
@@ -13,8 +15,6 @@ use super::server::{CERTBOT_TIMERS, HTTP, HTTPS, WebServer};
 use super::site::leads_to_app;
 use crate::Refusal;
 use crate::error::{Result, about, refuse};
-use crate::inspect::site::renewal::certbot;
-use crate::inspect::sockets::{self, Address};
 use crate::plan::{Client, health};
 use crate::systemd::units;
 

@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
+use basic_agent_inspect::front::text::Text;
 use basic_os::atomic::directory_of;
 use serde::{Deserialize, Serialize};
 
 use super::{Action, Reason};
 use crate::error::{Result, refuse};
 use crate::host::{Access, DirectoryOwner, Host};
-use crate::inspect::front::text::Text;
 use crate::public::server::WebServer;
 
 /// Changes a web server's files, and has the server check them.

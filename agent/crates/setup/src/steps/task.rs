@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use basic_agent_compose::server::Server;
+use basic_agent_host::process::Process;
 use serde::{Deserialize, Serialize};
 
 use super::{Action, Reason, Role};
 use crate::apply::servers::Requirements;
 use crate::error::Result;
 use crate::host::Host;
-use crate::inspect::process::Process;
 use crate::plan::AgentAccount;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -17,17 +17,17 @@ use super::{failure, installation, server_package};
 use crate::apply::facts::Facts;
 use crate::host::Work;
 use crate::host::real::RealHost;
-use crate::inspect::names;
 use crate::journal::Transaction;
 use crate::node::NewNode;
 use crate::steps::{Stage, Step, Task};
 use basic_agent_config::{Config, Settings};
+use basic_agent_inspect::{fetch, names};
 use basic_os::account::Account;
 use basic_os::atomic::directory_of;
 use basic_os::program::Program;
 use basic_sql::Code;
 
-use crate::{Error, Operator, block_on, fetch};
+use crate::{Error, Operator, block_on};
 
 /// The unit's configuration file.
 pub const CONFIG: &str = "/etc/basic-agent/basic-agent.toml";

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use basic_agent_inspect::marks::dumps_database;
 use basic_os::atomic::directory_of;
 
 use super::KEPT_SETTINGS;
@@ -13,7 +14,6 @@ use super::cron_jobs::ScheduledJob;
 use super::installed::Installed;
 use crate::error::Result;
 use crate::host::{Enablement, Host, Kind};
-use crate::inspect::marks::dumps_database;
 use crate::steps::{
     Barrier, CRONTAB_PREFIX, CommentOut, EnableAgent, Entry, MaskUnits, MaskedUnit, Role, Saved,
     Stage, Step, TakeUnits, TakenUnit, Task, WriteCrontab, WriteFile,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::Settings;
 use basic_agent_host::signals::Validity;
+use basic_agent_host::sockets::has_ipv6;
 use basic_os::pace;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
@@ -21,7 +22,6 @@ use crate::site::firewall::{Family, Firewall};
 use crate::site::helper;
 use crate::site::openings::{self, Opening};
 use crate::site::rules::Rules;
-use crate::sockets::has_ipv6;
 use basic_agent_host::units::run;
 
 /// Returns the site's ports that a node's firewall limits.

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_compose::engine::MountPoint;
 use basic_agent_host::files::PathFacts as _;
+use basic_agent_inspect::inventory::code::{Code, is_shipped_code};
+use basic_agent_inspect::mounted::Nature;
+use basic_agent_inspect::names::{self, file_name};
+use basic_agent_inspect::roots::children;
+use basic_agent_inspect::volumes::{files_in, is_disposable, is_sqlite};
 use toml_edit::InlineTable;
 
 use super::{Found, Plan, Request, Result, as_text, refuse};
-use crate::inspect::mounted::Nature;
-use crate::inspect::names::{self, file_name};
-use crate::inspect::roots::children;
-use crate::inspect::volumes::{files_in, is_disposable, is_sqlite};
-use crate::inventory::code::{Code, is_shipped_code};
 use crate::plan::NO_DATABASE;
 use crate::plan::directories::is_on_network;
 

@@ -19,7 +19,9 @@ use basic_agent_compose::engine::{Container, Engine, Listed, PROJECT_LABEL, Summ
 use basic_agent_compose::overrides::{self, AUTOMATIC_FILES};
 use basic_agent_compose::project::Project;
 use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::process::Process;
 use basic_agent_host::system;
+use basic_agent_inspect::{mounted, volumes};
 use basic_os::paths;
 use basic_os::program::Program;
 use toml_edit::{Array, Table, value};
@@ -27,8 +29,6 @@ use toml_edit::{Array, Table, value};
 use super::decisions::{Plan, as_text};
 use super::{Client, Recipe, Request, Result, health, refuse};
 use crate::containers::ProjectTakeover;
-use crate::inspect::process::Process;
-use crate::inspect::{mounted, volumes};
 use crate::node::NewNode;
 use crate::{Error, block_on};
 

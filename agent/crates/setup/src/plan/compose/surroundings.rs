@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use basic_agent_compose::engine::{Listed, MountPoint};
 use basic_agent_compose::project::{Project, ServiceVolume};
 use basic_agent_host::files::PathFacts as _;
+use basic_agent_host::process::Process;
+use basic_agent_inspect::containers::neighbors;
+use basic_agent_inspect::names::STATEFUL;
+use basic_agent_inspect::service::Service;
 
 use super::{Found, Request, Result, refusal, refuse};
 use crate::block_on;
-use crate::inspect::containers::neighbors;
-use crate::inspect::names::STATEFUL;
-use crate::inspect::process::Process;
-use crate::inspect::service::Service;
 
 /// The agent creates the containers anew from the project's files, so those must give the mounts that they have now.
 pub(super) fn check_mounts(found: &Found) -> Result<()> {

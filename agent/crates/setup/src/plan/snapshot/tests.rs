@@ -21,7 +21,7 @@ fn recorded() -> Vec<(PathBuf, Report)> {
         )
     };
     let all = Vec::from_iter(
-        crate::inspect::roots::matching(&directory.join("*.json.gz"))
+        basic_agent_inspect::roots::matching(&directory.join("*.json.gz"))
             .into_iter()
             .map(read),
     );
