@@ -127,9 +127,7 @@ impl Storage {
         let Some(name) = names.iter().rfind(|name| !name.contains('-')) else {
             return Ok(None);
         };
-        let name = format!("redis/{name}");
-        let json = self.get(name.clone()).await?;
-        serde_json::from_slice(&json).map_err(|_| Error::Corrupt(name))
+        self.get_json(format!("redis/{name}")).await
     }
 
     async fn put_snapshot(&self, snapshot: &Snapshot) -> Result<()> {

@@ -124,20 +124,16 @@ impl Continuous {
 }
 
 async fn lacks_chunks(storage: &Storage, chain: &str) -> Result<bool> {
-    let uses = match storage.uses(&[chain.to_owned()]).await {
-        Err(Error::Corrupt(_)) => return Ok(true),
-        uses => uses?,
+    let checking = async {
+        // A use is stored after its chunks, so this order finds all of them.
+        let uses = storage.uses(&[chain.to_owned()]).await?;
+        let ids = uses.into_values().flatten().collect();
+        storage.require_chunks(ids).await
     };
-    // A use is stored after its chunks, so this order finds all of them.
-    let stored = storage.chunk_ids().await?;
-    for id in uses.values().flatten().filter(|id| !stored.contains(id)) {
-        // The listing may lag.
-        match storage.get(id.object()).await {
-            Err(Error::Missing(_) | Error::Corrupt(_)) => return Ok(true),
-            chunk => drop(chunk?),
-        }
+    match checking.await {
+        Err(Error::Missing(_) | Error::Corrupt(_)) => Ok(true),
+        checked => checked.map(|()| false),
     }
-    Ok(false)
 }
 
 /// Whether another chain of the same cluster has grown while the current one should have been alone.

@@ -19,7 +19,7 @@ use crate::console::Unwatched;
 use crate::continuous::{Location, Storage};
 use crate::file::{Source, Survey, key};
 use crate::restore::{Failure, State};
-use crate::storage::{Parts, Repository};
+use crate::storage::Parts;
 
 /// The outcome must fit in one line of output, of 16 KiB.
 const LINES_MAX: usize = 32;
@@ -166,8 +166,8 @@ impl Worker {
         self.clear()?;
         let (location, config) = self.plan.storage();
         let name = match &location {
-            Location::Bucket(url) => {
-                let catalog = Repository::open(&config, url)?.catalog().await?;
+            Location::Bucket(_) => {
+                let catalog = Storage::open(&location, &config)?.catalog().await?;
                 catalog.newest()?.ok_or("there is no backup")?
             }
             // Every node has a directory of its own backups.

@@ -7,7 +7,7 @@ use basic_agent_config::{OffsiteConfig, Printable, Sources, StorageUrl};
 use basic_sync::backup::BackupKey;
 
 use super::{ArchiveError, Source, Survey, key};
-use crate::storage::{self, Location, Parts, Repository, StoredFile};
+use crate::storage::{self, Location, Parts, Storage, StoredFile};
 use crate::{Console, Error, generated_key, unusable};
 
 /// A backup file, and its key.
@@ -79,8 +79,8 @@ impl Access {
         Ok(Located { file, key })
     }
 
-    pub fn open(self, url: &StorageUrl) -> Result<Repository, Error> {
-        Repository::open(&self.config()?, url).map_err(unusable)
+    pub fn open(self, url: &StorageUrl) -> Result<Storage, Error> {
+        Storage::open(&Location::Bucket(url.clone()), &self.config()?).map_err(unusable)
     }
 
     fn config(self) -> Result<OffsiteConfig, Error> {

@@ -13,7 +13,7 @@ use basic_agent_wiring::databases::Databases;
 use basic_directories::Archive;
 use basic_directories::Gap;
 use basic_sql::{Omission, OmissionKind};
-use basic_sync::backup::Backup;
+use basic_sync::backup::{Backup, Frame, Reader};
 use tokio_util::bytes::Bytes;
 
 /// The omissions that a backup lists.
@@ -190,6 +190,21 @@ impl Contents {
             (self.documents.attach_notes(&notes)).map_err(io::Error::other)?;
         }
         (self.documents.next_bytes(millis(SystemTime::now()))).map_err(io::Error::other)
+    }
+
+    /// Reads the backup to its end, and verifies it. Blocks.
+    pub(crate) fn for_each_frame(
+        &mut self,
+        mut consume: impl FnMut(&Frame) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut reader = Reader::new(None);
+        while let Some(bytes) = self.next_bytes()? {
+            reader.push(&bytes);
+            while let Some(piece) = reader.next_piece().map_err(io::Error::other)? {
+                consume(&piece.frame)?;
+            }
+        }
+        reader.finish().map_err(io::Error::other)
     }
 
     /// The number of document writes so far.

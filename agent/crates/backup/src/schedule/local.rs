@@ -17,7 +17,7 @@ use basic_os::atomic::{draft, persist, replace};
 use basic_os::paths::{self, Intent};
 use basic_sql::Omission;
 use basic_sql::Position;
-use basic_sync::backup::{Reader, Sealer};
+use basic_sync::backup::Sealer;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
@@ -197,16 +197,10 @@ impl Local {
     fn write(&self, file: &mut File, mut contents: Contents) -> io::Result<Vec<Omission>> {
         let mut sealer = self.sealer()?;
         file.write_all(&sealer.header())?;
-        // Reading the stream verifies it, and splits it into frames to encrypt.
-        let mut reader = Reader::new(None);
-        while let Some(bytes) = contents.next_bytes()? {
-            reader.push(&bytes);
-            while let Some(piece) = reader.next_piece().map_err(io::Error::other)? {
-                let frame = sealer.frame(piece.frame.kind, piece.frame.packed());
-                file.write_all(&frame.map_err(io::Error::other)?)?;
-            }
-        }
-        reader.finish().map_err(io::Error::other)?;
+        contents.for_each_frame(|frame| {
+            let sealed = sealer.frame(frame.kind, frame.packed());
+            file.write_all(&sealed.map_err(io::Error::other)?)
+        })?;
         Ok(contents.omissions().to_vec())
     }
 

@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::Backups;
 use crate::place::{Entry, OWNER_INTERVAL, Place};
-use crate::storage::{Catalog, Error, Repository, Summary, Title, backup_name};
+use crate::storage::{Catalog, Error, Summary, Title, backup_name};
 
 /// The longest time between two attempts to get the lock.
 const LOCK_INTERVAL: Duration = Duration::from_secs(10);
@@ -117,11 +117,8 @@ impl Backups {
             };
             Vec::from_iter(entry.ids.iter().flat_map(names))
         };
-        while repository(&entry)
-            .locked(&holder, &rivals(), work())
-            .await?
-            .is_none()
-        {
+        let bucket = entry.storage.bucket().expect("the place is a bucket");
+        while bucket.locked(&holder, &rivals(), work()).await?.is_none() {
             let share = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
             sleep(LOCK_INTERVAL.min(interval).mul_f64(0.2 + 0.8 * share)).await;
             // Another node's backup may take hours, and this one may have been replaced meanwhile.
@@ -133,7 +130,7 @@ impl Backups {
     /// Also updates the list of backups.
     async fn look(&self, remote: &Remote, period: Duration) -> Result<Look, Error> {
         let entry = remote.place.enter().await?;
-        let catalog = repository(&entry).catalog().await?;
+        let catalog = entry.storage.catalog().await?;
         let delay = remaining(&catalog, &entry.ids, period);
         self.history.send_modify(|history| {
             history.files = catalog.files();
@@ -175,15 +172,13 @@ impl Backups {
         let summary = Summary::new(id, position, taken).following(&look.catalog);
         let config = &place.access.config;
         let contents = move || Ok(this.contents(rows, redis)?.with_databases(further));
-        let repository = repository(&look.entry);
-        let summary = repository
-            .upload(summary, config.continuous, contents)
-            .await?;
+        let storage = &look.entry.storage;
+        let summary = storage.upload(summary, config.continuous, contents).await?;
         // A replaced site's backup must not become the newest, nor expire any.
         place.enter().await?;
-        repository.complete(&name, &summary).await?;
+        storage.complete(&name, &summary).await?;
         info!(name, "scheduled backup completed");
-        let pruned = repository
+        let pruned = storage
             .prune(&name, self.config.keep.into(), config.retention)
             .await;
         let pruned = pruned.inspect_err(|error| warn!(%error, "expired backups were not deleted"));
@@ -192,10 +187,6 @@ impl Backups {
             .send_modify(|history| history.unpruned = unpruned);
         Ok(())
     }
-}
-
-fn repository(entry: &Entry) -> &Repository {
-    entry.storage.bucket().expect("the place is a bucket")
 }
 
 /// A backup that a wrong clock has dated far ahead does not count.

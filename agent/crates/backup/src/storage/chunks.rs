@@ -87,6 +87,16 @@ impl Storage {
         Ok(names.iter().filter_map(|name| Id::parse(name)).collect())
     }
 
+    /// Fails unless the storage has all of these chunks.
+    pub(crate) async fn require_chunks(&self, ids: HashSet<Id>) -> Result<()> {
+        let listed = self.chunk_ids().await?;
+        for id in ids.difference(&listed) {
+            // The listing may lag.
+            self.get(id.object()).await?;
+        }
+        Ok(())
+    }
+
     /// The content of a chunk that a [`Chunker`] has made.
     pub(crate) async fn read_chunk(&self, id: Id) -> Result<Vec<u8>> {
         let chunk = self.get(id.object()).await?;

@@ -11,7 +11,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
-use super::{MARKER_FILE, Repository, Result};
+use super::{MARKER_FILE, Result, Storage};
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const CLOCK_OFFSET_MAX: SignedDuration = SignedDuration::from_secs(5);
@@ -50,7 +50,7 @@ impl Location {
     pub(crate) async fn newest(&self, config: &OffsiteConfig) -> Result<String> {
         let newest = match self {
             Self::Bucket(url) => {
-                let catalog = Repository::open(config, url)?.catalog().await?;
+                let catalog = Storage::open(self, config)?.catalog().await?;
                 let advise = |error| format!("{error}; choose a backup as {url}/backups/NAME");
                 catalog.newest().map_err(advise)
             }
@@ -80,15 +80,12 @@ impl Location {
         scratch: &Path,
         progress: impl FnMut(u64, u64),
     ) -> Result<StoredFile> {
-        let Self::Bucket(url) = self else {
+        if let Self::Directory(_) = self {
             return Ok(self.place_of(name).into());
-        };
-        let repository = Repository::open(config, url)?;
-        let file = tempfile::tempfile_in(scratch)?;
-        match parts {
-            Parts::All => repository.download(name, &file, progress).await?,
-            Parts::Documents => repository.download_documents(name, &file).await?,
         }
+        let storage = Storage::open(self, config)?;
+        let file = tempfile::tempfile_in(scratch)?;
+        storage.download(name, parts, &file, progress).await?;
         Ok(StoredFile {
             path: format!("/proc/self/fd/{}", file.as_raw_fd()).into(),
             _download: Some(file),

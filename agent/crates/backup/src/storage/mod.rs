@@ -1,7 +1,19 @@
 //! Where the backups are kept: an S3-compatible bucket, or a directory.
 //!
-//! [`Location`] finds and reads the scheduled backups in either, and [`Storage`] reads and writes named objects in
-//! either. Only the writing of a scheduled backup differs: a bucket stores chunks, and a directory a whole file.
+//! [`Storage`] reads and writes named objects in either. Everything else is built on it, and does not know which one it
+//! has. The exception is the scheduled backups, which are chunks in a bucket and whole files in a directory.
+//! [`Location`] finds and reads them in both forms.
+//!
+//! ```text
+//! owner/, hosts/             who may write here; see `owner`
+//! keys/ID                    the objects' key, encrypted with a later one; see `access`
+//! chunks/, uses/             see `chunks`
+//! backups/                   see `scheduled`
+//! settings/, shared-files/   see crate::series
+//! mirror/, mirror-parts/     see crate::mirror
+//! locks/, recent/            see `bucket`
+//! all others                 see crate::continuous
+//! ```
 
 mod access;
 mod bucket;
@@ -10,6 +22,7 @@ mod cipher;
 mod directory;
 mod location;
 mod owner;
+mod scheduled;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,11 +31,11 @@ use std::sync::Arc;
 
 use basic_agent_config::{OffsiteConfig, read_backup_secret};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::de::DeserializeOwned;
 use tokio::task::spawn_blocking;
 
 pub(crate) use access::{Access, Secrets};
-pub(crate) use bucket::Summary;
-pub use bucket::{Catalog, Repository};
+use bucket::Bucket;
 pub(crate) use chunks::{ChunkNamer, Chunker, Id, Uses};
 use cipher::{Cipher, Keys};
 use directory::Directory;
@@ -30,6 +43,8 @@ pub(crate) use directory::MARKER_FILE;
 pub use location::Location;
 pub(crate) use location::{Parts, StoredFile, backup_name, misdated, note_misdated, time_of};
 pub(crate) use owner::{Owner, Title};
+pub use scheduled::Catalog;
+pub(crate) use scheduled::Summary;
 
 /// Requests in flight.
 pub(crate) const CONCURRENCY: usize = 4;
@@ -94,7 +109,7 @@ pub(crate) struct Object {
 
 #[derive(Clone, Debug)]
 enum Store {
-    Bucket(Repository),
+    Bucket(Arc<Bucket>),
     Directory(Arc<Directory>),
 }
 
@@ -107,7 +122,7 @@ impl Storage {
         let read =
             |key: &PathBuf| read_backup_secret(key).map_err(|it| Error::File(key.clone(), it));
         let store = match location {
-            Location::Bucket(url) => Store::Bucket(Repository::open(config, url)?),
+            Location::Bucket(url) => Store::Bucket(Arc::new(Bucket::open(config, url)?)),
             Location::Directory(path) => {
                 let secret = config.key_file.as_ref().map(read).transpose()?;
                 Store::Directory(Arc::new(Directory::open(path.clone(), secret.as_deref())?))
@@ -130,7 +145,7 @@ impl Storage {
     /// The names of the further databases that have a log here.
     pub(crate) async fn further_databases(&self) -> Result<Vec<String>> {
         match &self.store {
-            Store::Bucket(repository) => repository.folders(DATABASES).await,
+            Store::Bucket(bucket) => bucket.folders(DATABASES).await,
             Store::Directory(it) => blocking(it, |it| Ok(it.list(DATABASES)?)).await,
         }
     }
@@ -139,9 +154,9 @@ impl Storage {
         format!("{}{name}", self.scope)
     }
 
-    pub(crate) fn bucket(&self) -> Option<&Repository> {
+    pub(crate) fn bucket(&self) -> Option<&Bucket> {
         match &self.store {
-            Store::Bucket(repository) => Some(repository),
+            Store::Bucket(bucket) => Some(bucket),
             Store::Directory(_) => None,
         }
     }
@@ -149,7 +164,7 @@ impl Storage {
     pub(crate) async fn list(&self, folder: String) -> Result<Vec<String>> {
         let folder = self.scoped(&folder);
         match &self.store {
-            Store::Bucket(repository) => Ok(repository.list(&folder).await?.into_keys().collect()),
+            Store::Bucket(bucket) => Ok(bucket.list(&folder).await?.into_keys().collect()),
             Store::Directory(it) => blocking(it, move |it| Ok(it.list(&folder)?)).await,
         }
     }
@@ -157,7 +172,7 @@ impl Storage {
     /// Like [`Self::list`], and never without an object that [`Self::put_announced`] has stored.
     pub(crate) async fn list_with_announced(&self, folder: &str) -> Result<Vec<String>> {
         match &self.store {
-            Store::Bucket(repository) => repository.list_with_announced(&self.scoped(folder)).await,
+            Store::Bucket(bucket) => bucket.list_with_announced(&self.scoped(folder)).await,
             Store::Directory(_) => self.list(folder.to_owned()).await,
         }
     }
@@ -169,8 +184,8 @@ impl Storage {
         name: &str,
         content: Vec<u8>,
     ) -> Result<()> {
-        if let Store::Bucket(repository) = &self.store {
-            repository.announce(&self.scoped(folder), name).await?;
+        if let Store::Bucket(bucket) = &self.store {
+            bucket.announce(&self.scoped(folder), name).await?;
         }
         self.put(format!("{folder}/{name}"), content).await
     }
@@ -178,9 +193,7 @@ impl Storage {
     /// Like [`Self::list`], with only the names that sort after `name`.
     pub(crate) async fn list_after(&self, folder: String, name: String) -> Result<Vec<String>> {
         let mut names = match &self.store {
-            Store::Bucket(repository) => {
-                repository.list_after(&self.scoped(&folder), &name).await?
-            }
+            Store::Bucket(bucket) => bucket.list_after(&self.scoped(&folder), &name).await?,
             Store::Directory(_) => self.list(folder).await?,
         };
         names.retain(|it| *it > name);
@@ -189,15 +202,8 @@ impl Storage {
 
     pub(crate) async fn objects(&self, folder: &str) -> Result<BTreeMap<String, Object>> {
         let folder = self.scoped(folder);
-        let describe = |(name, meta): (String, object_store::ObjectMeta)| {
-            let object = Object {
-                size: meta.size,
-                stored: meta.last_modified.timestamp(),
-            };
-            (name, object)
-        };
         match &self.store {
-            Store::Bucket(it) => Ok(it.list(&folder).await?.into_iter().map(describe).collect()),
+            Store::Bucket(bucket) => bucket.list(&folder).await,
             Store::Directory(it) => blocking(it, move |it| Ok(it.objects(&folder)?)).await,
         }
     }
@@ -205,7 +211,7 @@ impl Storage {
     /// `None` for a directory without a key.
     async fn keys(&self) -> Result<Option<Keys>> {
         match &self.store {
-            Store::Bucket(repository) => Ok(Some(repository.keys().await?.clone())),
+            Store::Bucket(bucket) => Ok(Some(bucket.keys().await?.clone())),
             Store::Directory(directory) => Ok(directory.keys.clone()),
         }
     }
@@ -214,7 +220,7 @@ impl Storage {
     async fn read(&self, name: String) -> Result<Vec<u8>> {
         let name = self.scoped(&name);
         match &self.store {
-            Store::Bucket(repository) => repository.read(&name).await,
+            Store::Bucket(bucket) => bucket.read(&name).await,
             Store::Directory(it) => blocking(it, move |it| it.read(&name)).await,
         }
     }
@@ -223,7 +229,7 @@ impl Storage {
     async fn write(&self, name: String, object: Vec<u8>) -> Result<()> {
         let name = self.scoped(&name);
         match &self.store {
-            Store::Bucket(repository) => repository.put_sealed(&name, object).await,
+            Store::Bucket(bucket) => bucket.write(&name, object).await,
             Store::Directory(it) => blocking(it, move |it| Ok(it.write(&name, &object)?)).await,
         }
     }
@@ -231,15 +237,20 @@ impl Storage {
     pub(crate) async fn get(&self, name: String) -> Result<Vec<u8>> {
         let name = self.scoped(&name);
         match &self.store {
-            Store::Bucket(repository) => repository.get(&name).await,
+            Store::Bucket(bucket) => bucket.get(&name).await,
             Store::Directory(it) => blocking(it, move |it| it.get(name)).await,
         }
+    }
+
+    pub(crate) async fn get_json<T: DeserializeOwned>(&self, name: String) -> Result<T> {
+        let json = self.get(name.clone()).await?;
+        serde_json::from_slice(&json).map_err(|_| Error::Corrupt(name))
     }
 
     pub(crate) async fn put(&self, name: String, content: Vec<u8>) -> Result<()> {
         let name = self.scoped(&name);
         match &self.store {
-            Store::Bucket(repository) => repository.put(&name, &content).await,
+            Store::Bucket(bucket) => bucket.put(&name, &content).await,
             Store::Directory(it) => blocking(it, move |it| Ok(it.put(&name, &content)?)).await,
         }
     }
@@ -247,7 +258,7 @@ impl Storage {
     pub(crate) async fn delete(&self, name: String) -> Result<()> {
         let name = self.scoped(&name);
         match &self.store {
-            Store::Bucket(repository) => repository.delete(&name).await,
+            Store::Bucket(bucket) => bucket.delete(&name).await,
             Store::Directory(it) => blocking(it, move |it| Ok(it.delete(&name)?)).await,
         }
     }
@@ -263,15 +274,6 @@ impl Storage {
         if let Store::Directory(directory) = &self.store {
             let folder = self.scoped(folder);
             let _ = blocking(directory, move |it| Ok(it.delete_folder(&folder)?)).await;
-        }
-    }
-}
-
-impl From<Repository> for Storage {
-    fn from(repository: Repository) -> Self {
-        Self {
-            store: Store::Bucket(repository),
-            scope: String::new(),
         }
     }
 }

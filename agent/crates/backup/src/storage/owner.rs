@@ -58,20 +58,19 @@ impl Owner {
 impl Storage {
     /// The default if nobody owns the place.
     pub(crate) async fn owner(&self) -> Result<Owner> {
-        let json = match self.get(OWNER.to_owned()).await {
-            Err(Error::Missing(_)) => return Ok(Owner::default()),
+        match self.get_json(OWNER.to_owned()).await {
+            Err(Error::Missing(_)) => Ok(Owner::default()),
             // A directory may be shared with a cluster that has another key.
             Err(Error::WrongKey | Error::Unset(_)) if self.bucket().is_none() => {
-                return Ok(Owner::default());
+                Ok(Owner::default())
             }
             // With a policy that limits listing to a prefix, S3 responds to a GET of a missing object with 403.
             Err(error @ Error::Storage(_)) => {
                 let is_missing = self.list("owner".to_owned()).await?.is_empty();
-                return is_missing.then(Owner::default).ok_or(error);
+                is_missing.then(Owner::default).ok_or(error)
             }
-            json => json?,
-        };
-        serde_json::from_slice(&json).map_err(|_| Error::Corrupt(OWNER.to_owned()))
+            owner => owner,
+        }
     }
 
     pub(crate) async fn set_owner(&self, owner: &Owner) -> Result<()> {

@@ -48,10 +48,10 @@ impl List {
         };
         let access = access(self.show.client.config, None, environment);
         block_on(async {
-            let repository = access.open(&url)?;
-            let catalog = repository.catalog().await.map_err(unusable)?;
+            let storage = access.open(&url)?;
+            let catalog = storage.catalog().await.map_err(unusable)?;
             let mut report = BackupReport::default();
-            let spans = Storage::from(repository).restorable_together().await;
+            let spans = storage.restorable_together().await;
             report.restorable = Some(spans.map_err(unusable)?).filter(|spans| !spans.is_empty());
             report.directory = url.to_string();
             report.encrypted = true;

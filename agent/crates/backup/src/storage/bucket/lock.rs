@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Error, Repository, Result};
+use super::{Bucket, Error, Result};
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// The holder stops this long after it began its last successful renewal.
@@ -17,7 +17,7 @@ const HELD_MAX: Duration = Duration::from_secs(60);
 /// Other nodes ignore an older lock. By then the holder's last request has timed out too.
 const STALE_SECONDS: i64 = 150;
 
-impl Repository {
+impl Bucket {
     /// Runs `work` under the lock. `None` if another node holds it. `rivals` are the names that the members use as
     /// `holder`.
     pub(crate) async fn locked<T>(

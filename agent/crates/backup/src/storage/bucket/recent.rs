@@ -6,13 +6,13 @@
 //!
 //! One node at a time writes to each of these folders: the holder of the lock, or the writer.
 
-use super::Repository;
+use super::Bucket;
 use crate::storage::{Error, Result};
 
 /// The names that are kept for each folder. An older object is listed by then.
 const NAMES_MAX: usize = 16;
 
-impl Repository {
+impl Bucket {
     /// Call it before the object is stored.
     pub(in crate::storage) async fn announce(&self, folder: &str, name: &str) -> Result<()> {
         let mut names = self.announced(folder).await?;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use basic_sql::Omission;
 use jiff::Timestamp;
 
-use super::{Error, Repository, Result, Storage, Summary};
+use super::{Error, Result, Storage, Summary};
 
-impl Repository {
+impl Storage {
     /// Runs under the lock, once the backup `newest` is stored. No chunk is deleted unless every index is readable.
     pub(crate) async fn prune(&self, newest: &str, keep: usize, retention: Duration) -> Result<()> {
         let mut catalog = self.catalog().await?;
@@ -25,15 +25,14 @@ impl Repository {
             return Ok(());
         }
         for name in expired {
-            self.delete(&format!("backups/{name}")).await?;
+            self.delete(format!("backups/{name}")).await?;
         }
         let mut used = HashSet::new();
         for summary in &kept {
             used.extend(self.index(summary).await?.into_iter().map(|(_, id)| id));
             used.extend(summary.index.iter().copied());
         }
-        let storage = Storage::from(self.clone());
-        storage.delete_unused_chunks(used, retention).await
+        self.delete_unused_chunks(used, retention).await
     }
 }
 
@@ -66,7 +65,10 @@ fn expire(
 
 #[cfg(test)]
 mod tests {
+    use super::super::index::Tag;
     use super::*;
+    use crate::storage::Id;
+    use crate::storage::tests::storage;
 
     /// Each backup is its owner and the number of its omissions, newest first. The first `young` are not yet due.
     fn expired(backups: &[(&str, usize)], keep: usize, young: i64) -> Vec<String> {
@@ -81,6 +83,42 @@ mod tests {
             (age.to_string(), summary)
         });
         expire(backups.collect(), keep, time(young - 1)).1
+    }
+
+    /// Stores a backup with one frame for each chunk. Its name and the id of its index are its number.
+    async fn store(storage: &Storage, number: u8, chunks: &[u8]) {
+        let mut index = Vec::new();
+        for chunk in chunks {
+            let id = Id([*chunk; 32]);
+            storage.put(id.object(), vec![*chunk]).await.unwrap();
+            index.extend(Tag::default().0);
+            index.extend(id.0);
+        }
+        let id = Id([number; 32]);
+        storage.put(id.object(), index).await.unwrap();
+        let summary = Summary {
+            taken: Timestamp::from_second(number.into()).unwrap(),
+            index: vec![id],
+            ..Summary::default()
+        };
+        storage
+            .complete(&number.to_string(), &summary)
+            .await
+            .unwrap();
+    }
+
+    #[tokio::test]
+    async fn pruning_deletes_only_the_chunks_that_no_remaining_backup_uses() {
+        let (_directory, storage) = storage("key");
+        store(&storage, 1, &[10, 11]).await;
+        store(&storage, 2, &[11, 12]).await;
+        storage.prune("2", 1, Duration::ZERO).await.unwrap();
+        assert_eq!(storage.list("backups".into()).await.unwrap(), ["2"]);
+        let kept = HashSet::from([2, 11, 12].map(|number| Id([number; 32])));
+        assert_eq!(storage.chunk_ids().await.unwrap(), kept);
+        storage.require_chunks(kept).await.unwrap();
+        let deleted = storage.require_chunks([Id([10; 32])].into()).await;
+        assert!(matches!(deleted, Err(Error::Missing(_))));
     }
 
     #[test]

@@ -6,11 +6,9 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io;
-use std::sync::Arc;
 
 use basic_directories::ArchiveScanner;
-use basic_sql::Position;
-use basic_sync::backup::{Frame, Reader};
+use basic_sync::backup::Frame;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
 use tokio::sync::mpsc;
@@ -18,29 +16,29 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use super::index::{ENTRY_BYTES, Tag};
-use super::{CONCURRENCY, Id, Repository, Result, Summary};
+use super::{CONCURRENCY, Id, Result, Storage, Summary};
 use crate::schedule::Contents;
-use crate::storage::chunks::{CHUNK_MAX, Chunker};
-use crate::storage::cipher::{Cipher, OVERHEAD};
+use crate::storage::chunks::{CHUNK_MAX, ChunkNamer, Chunker};
+use crate::storage::cipher::OVERHEAD;
 
 /// One in this many chunks that are already stored is read back. Otherwise a corrupt one would spoil all later backups.
 const CHECKED_ONE_IN: u8 = 8;
 
-struct Object {
-    name: String,
-    sealed: Vec<u8>,
+struct Chunk {
+    id: Id,
+    content: Vec<u8>,
     /// The storage has the chunk, so it is uploaded only if that copy is corrupt.
     exists: bool,
 }
 
 /// The blocking half of an upload.
 struct Splitter {
-    cipher: Arc<Cipher>,
+    name_chunk: ChunkNamer,
     /// The sizes of the objects that the storage had at the start.
     stored: HashMap<Id, u64>,
     /// Chooses the chunks that are read back.
     sample: u8,
-    objects: mpsc::Sender<Object>,
+    uploads: mpsc::Sender<Chunk>,
     used: HashSet<Id>,
     /// Content of the attachment `tag` that is not yet cut.
     pending: Chunker,
@@ -51,18 +49,7 @@ struct Splitter {
     summary: Summary,
 }
 
-impl Summary {
-    pub(crate) fn new(owner: String, position: Position, taken: Timestamp) -> Self {
-        Self {
-            owner,
-            position,
-            taken,
-            ..Self::default()
-        }
-    }
-}
-
-impl Repository {
+impl Storage {
     /// Stores a backup's chunks, and returns the summary that completes it. The caller holds the lock.
     pub(crate) async fn upload(
         &self,
@@ -70,12 +57,12 @@ impl Repository {
         is_continuous: bool,
         contents: impl FnOnce() -> io::Result<Contents> + Send + 'static,
     ) -> Result<Summary> {
-        let (objects, mut queue) = mpsc::channel(1);
+        let (uploads, mut queue) = mpsc::channel(1);
         let splitter = Splitter {
-            cipher: self.keys().await?.objects.clone(),
-            stored: self.chunks().await?,
+            name_chunk: self.chunk_namer().await?,
+            stored: self.chunk_sizes().await?,
             sample: getrandom::u32().unwrap_or(0).to_le_bytes()[0],
-            objects,
+            uploads,
             used: HashSet::new(),
             pending: Chunker::default(),
             scanner: is_continuous.then(ArchiveScanner::default),
@@ -85,63 +72,44 @@ impl Repository {
         };
         let splitting = spawn_blocking(move || splitter.run(contents()?));
         let uploads = stream::poll_fn(move |context| queue.poll_recv(context));
-        let uploads = uploads.map(|object| self.store_chunk(object));
+        let uploads = uploads.map(|chunk| self.store_chunk(chunk));
         uploads
             .buffer_unordered(CONCURRENCY)
             .try_collect::<()>()
             .await?;
         let (mut summary, used) = splitting.await.map_err(io::Error::from)??;
-        let stored = self.chunks().await?;
-        for id in used.iter().filter(|id| !stored.contains_key(id)) {
-            // The listing may lag.
-            self.read(&id.object()).await?;
-        }
+        self.require_chunks(used).await?;
         summary.finished = Timestamp::now();
         Ok(summary)
     }
 
     pub(crate) async fn complete(&self, name: &str, summary: &Summary) -> Result<()> {
-        self.announce("backups", name).await?;
-        self.put_json(&format!("backups/{name}"), summary).await
+        let json = serde_json::to_vec(summary).map_err(io::Error::from)?;
+        self.put_announced("backups", name, json).await
     }
 
-    /// The size of each stored chunk.
-    async fn chunks(&self) -> Result<HashMap<Id, u64>> {
-        let objects = self.list("chunks").await?.into_iter();
+    async fn chunk_sizes(&self) -> Result<HashMap<Id, u64>> {
+        let objects = self.objects("chunks").await?.into_iter();
         Ok(objects
             .filter_map(|(name, object)| Some((Id::parse(&name)?, object.size)))
             .collect())
     }
 
-    async fn store_chunk(
-        &self,
-        Object {
-            name,
-            sealed,
-            exists,
-        }: Object,
-    ) -> Result<()> {
-        if exists {
-            match self.get(&name).await {
+    async fn store_chunk(&self, chunk: Chunk) -> Result<()> {
+        if chunk.exists {
+            match self.get(chunk.id.object()).await {
                 Ok(_) => return Ok(()),
                 Err(error) => warn!(%error, "replacing a chunk of the off-site backups"),
             }
         }
-        self.put_sealed(&name, sealed).await
+        self.put(chunk.id.object(), chunk.content).await
     }
 }
 
 impl Splitter {
     fn run(mut self, mut contents: Contents) -> io::Result<(Summary, HashSet<Id>)> {
-        let mut reader = Reader::new(None);
-        while let Some(bytes) = contents.next_bytes()? {
-            reader.push(&bytes);
-            while let Some(piece) = reader.next_piece().map_err(io::Error::other)? {
-                self.add(&piece.frame)?;
-            }
-        }
+        contents.for_each_frame(|frame| self.add(frame))?;
         // The last frame is no attachment's, so nothing is pending.
-        reader.finish().map_err(io::Error::other)?;
         for part in std::mem::take(&mut self.index).chunks(CHUNK_MAX / ENTRY_BYTES * ENTRY_BYTES) {
             let id = self.store(part)?;
             self.summary.index.push(id);
@@ -197,20 +165,19 @@ impl Splitter {
     }
 
     fn store(&mut self, chunk: &[u8]) -> io::Result<Id> {
-        let id = self.cipher.id(chunk);
+        let id = (self.name_chunk)(chunk);
         let exists = self.stored.get(&id) == Some(&((chunk.len() + OVERHEAD) as u64));
         let is_sampled = (id.0[0] ^ self.sample).is_multiple_of(CHECKED_ONE_IN);
         if self.used.insert(id) && (!exists || is_sampled) {
-            let name = id.object();
-            let sealed = self.cipher.seal(&name, chunk)?;
-            let object = Object {
-                name,
-                sealed,
+            let content = chunk.to_vec();
+            let sent = self.uploads.blocking_send(Chunk {
+                id,
+                content,
                 exists,
-            };
-            (self.objects.blocking_send(object)).map_err(|_| io::ErrorKind::BrokenPipe)?;
+            });
+            sent.map_err(|_| io::ErrorKind::BrokenPipe)?;
         }
-        if self.objects.is_closed() {
+        if self.uploads.is_closed() {
             Err(io::ErrorKind::BrokenPipe.into())
         } else {
             Ok(id)

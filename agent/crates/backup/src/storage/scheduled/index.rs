@@ -2,7 +2,7 @@
 
 use basic_sync::backup::Kind;
 
-use super::{Error, Id, Repository, Result, Summary};
+use super::{Error, Id, Result, Storage, Summary};
 
 pub(super) const ENTRY_BYTES: usize = 36;
 /// A kind's tag is its position here.
@@ -28,11 +28,11 @@ impl Tag {
     }
 }
 
-impl Repository {
+impl Storage {
     pub(super) async fn index(&self, summary: &Summary) -> Result<Vec<(Tag, Id)>> {
         let mut entries = Vec::new();
         for id in &summary.index {
-            for entry in self.get(&id.object()).await?.chunks(ENTRY_BYTES) {
+            for entry in self.get(id.object()).await?.chunks(ENTRY_BYTES) {
                 let parts = entry
                     .split_first_chunk()
                     .and_then(|(tag, id)| Some((Tag(*tag), Id(id.try_into().ok()?))));
