@@ -76,10 +76,12 @@ struct Hashing {
 }
 
 impl Directories {
-    /// Like [`Self::write_changes`], with most contents in `store`.
+    /// Writes the versions after `cursor`, and advances it. For another node's cursor, that is all files. Most contents
+    /// go to `store`.
     ///
     /// # Errors
-    /// The same, or `store` fails. The output, `cursor` and `growth` must then be discarded.
+    /// A directory has not caught up, a file cannot be read, or `store` fails. The output, `cursor` and `growth` must
+    /// then be discarded.
     pub fn write_references(
         &self,
         cursor: &mut FeedCursor,

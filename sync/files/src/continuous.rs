@@ -16,14 +16,14 @@ use bincode::{Decode, Encode};
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
-use crate::archive::{Item, ROLLBACK_VERSION, write_version};
+use crate::archive::{Item, ROLLBACK_VERSION};
 use crate::entry::{Content, Entry, Key};
 use crate::tree::Tree;
 use crate::{Directories, codec, transfer};
 
 const OMITTED_MAX: usize = 20;
 
-/// Where a stream of [`Directories::write_changes`] ends.
+/// Where a stream of [`Directories::write_references`] ends.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct FeedCursor {
     /// The id of each directory's feed, and the position in it.
@@ -71,16 +71,6 @@ impl FeedCursor {
 }
 
 impl Directories {
-    /// Writes the versions after `cursor`, and advances it. For another node's cursor, that is all files.
-    ///
-    /// # Errors
-    /// A directory has not caught up, or a file cannot be read. The output must then be discarded.
-    pub fn write_changes(&self, cursor: &mut FeedCursor, to: impl Write) -> io::Result<()> {
-        self.write_versions(cursor, to, |it, to| {
-            write_version(it.tree, &it.key, it.entry, Change::Put, to)
-        })
-    }
-
     pub(crate) fn write_versions<W: Write>(
         &self,
         cursor: &mut FeedCursor,

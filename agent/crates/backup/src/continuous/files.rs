@@ -16,7 +16,6 @@ use tracing::warn;
 use super::capture::{Cutter, Mark};
 use super::uploader::Uploader;
 use super::{Continuous, Part, now};
-use crate::safety::all_share_chunks;
 use crate::storage::Result;
 
 /// How long a mark waits for a new batch, so that usually it has the files of its own second.
@@ -27,7 +26,6 @@ const BATCH_MEMORY_BYTES: usize = 8 << 20;
 
 pub(super) struct Files<'a> {
     continuous: &'a Continuous,
-    directories: &'a Directories,
     /// Where the stream ends.
     cursor: FeedCursor,
     /// The stream has all changes before this time. `None` until it has every file.
@@ -35,8 +33,6 @@ pub(super) struct Files<'a> {
     /// `None` while it is in `running`.
     worker: Option<Worker>,
     running: Option<JoinHandle<(Worker, Result<Batch>)>>,
-    /// No node would delete the chunks, so the stream may refer to them.
-    shares_chunks: bool,
     retry_at: Instant,
     _stop: DropGuard,
 }
@@ -70,12 +66,10 @@ impl<'a> Files<'a> {
         };
         Some(Self {
             continuous,
-            directories,
             cursor: last.and_then(|it| it.files.clone()).unwrap_or_default(),
             complete_at: last.map(|it| it.files_at.or(it.began).unwrap_or(it.time)),
             worker: Some(worker),
             running: None,
-            shares_chunks: false,
             retry_at: Instant::now(),
             _stop: stop.drop_guard(),
         })
@@ -84,14 +78,6 @@ impl<'a> Files<'a> {
     /// Adds a batch to the stream, if one is complete in time.
     pub(super) async fn write(&mut self, to: &mut Cutter) -> Result<()> {
         let continuous = self.continuous;
-        self.shares_chunks =
-            self.shares_chunks || all_share_chunks(&continuous.records, &continuous.node);
-        if !self.shares_chunks {
-            let began = now();
-            self.directories.write_changes(&mut self.cursor, to)?;
-            self.complete_at = Some(began);
-            return Ok(());
-        }
         let mut wait = Duration::ZERO;
         let is_due = Instant::now() >= self.retry_at;
         if let Some(mut worker) = self.worker.take_if(|_| is_due) {

@@ -309,12 +309,6 @@ pub(crate) fn newest_backups(records: &Records) -> Vec<Timestamp> {
     dates
 }
 
-/// Whether no other node with backups is of a release that would delete a continuous backup's chunks.
-pub(crate) fn all_share_chunks(records: &Records, own: &str) -> bool {
-    let schedules = records.all::<Schedule>(SCHEDULES);
-    schedules.is_ok_and(|all| all.iter().all(|(node, it)| it.shares_chunks || node == own))
-}
-
 impl Monitored for SafetyMonitor {
     fn findings(&self) -> Vec<Finding> {
         let safety = self.site();

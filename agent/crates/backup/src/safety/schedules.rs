@@ -31,7 +31,7 @@ pub(super) struct Schedule {
     pub(super) begun: Option<Timestamp>,
     /// The newest backup omits something.
     pub(super) omits: bool,
-    /// The node knows that a continuous backup may refer to chunks.
+    /// Upgrade from 0.2.0: its writer stores files as chunks only while every other node's schedule has this flag.
     pub(super) shares_chunks: bool,
 }
 
