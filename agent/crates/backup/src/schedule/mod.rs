@@ -364,14 +364,11 @@ impl Backups {
         preparing.await.map_err(io::Error::from)??;
         self.place.add_members(&self.place.enter().await?).await?;
         self.await_mirror().await;
-        let (rows, position) = self.rows().await?;
+        let (position, contents) = self.dump().await?;
         let this = Arc::clone(self);
         let local = Arc::clone(local);
-        let redis = self.snapshot().await;
-        let further = FurtherDumps::take(&self.databases).await;
         let storing = spawn_blocking(move || {
-            let contents = this.contents(rows, redis)?.with_databases(further);
-            local.store(contents, position, |taken| this.note_begun(taken))
+            local.store(contents()?, position, |taken| this.note_begun(taken))
         });
         Ok(storing.await.map_err(io::Error::from)??)
     }
@@ -380,13 +377,25 @@ impl Backups {
         Some(self.redis.store()?.snapshot().await)
     }
 
-    /// The database's backup, and the history to which it belongs.
-    async fn rows(&self) -> io::Result<(Option<basic_sql::Backup>, Position)> {
-        let Some(database) = &self.database else {
-            return Ok((None, Position::default()));
-        };
-        let rows = database.backup().await.map_err(io::Error::other)?;
-        Ok((Some(rows), database.position().unwrap_or_default()))
+    /// Dumps the databases and Redis. Returns the history to which the rows belong, and a blocking function that adds
+    /// the other parts.
+    async fn dump(
+        self: &Arc<Self>,
+    ) -> io::Result<(
+        Position,
+        impl FnOnce() -> io::Result<Contents> + Send + use<>,
+    )> {
+        let mut rows = None;
+        let mut position = Position::default();
+        if let Some(database) = &self.database {
+            rows = Some(database.backup().await.map_err(io::Error::other)?);
+            position = database.position().unwrap_or_default();
+        }
+        let redis = self.snapshot().await;
+        let further = FurtherDumps::take(&self.databases).await;
+        let this = Arc::clone(self);
+        let contents = move || Ok(this.contents(rows, redis)?.with_databases(further));
+        Ok((position, contents))
     }
 
     /// Opens the parts of a backup. This blocks.

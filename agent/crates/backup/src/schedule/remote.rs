@@ -162,16 +162,12 @@ impl Backups {
         let id = self.claim(&look.entry).await?;
         place.add_members(&look.entry).await?;
         self.await_mirror().await;
-        let this = Arc::clone(self);
         let taken = Timestamp::now();
         self.note_begun(taken);
         let name = backup_name(&self.about.node, taken);
-        let (rows, position) = self.rows().await?;
-        let redis = self.snapshot().await;
-        let further = super::FurtherDumps::take(&self.databases).await;
+        let (position, contents) = self.dump().await?;
         let summary = Summary::new(id, position, taken).following(&look.catalog);
         let config = &place.access.config;
-        let contents = move || Ok(this.contents(rows, redis)?.with_databases(further));
         let storage = &look.entry.storage;
         let summary = storage.upload(summary, config.continuous, contents).await?;
         // A replaced site's backup must not become the newest, nor expire any.
