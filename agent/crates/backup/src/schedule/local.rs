@@ -239,6 +239,8 @@ impl Local {
 }
 
 /// Takes the backups beyond `keep` out of `names`, except the newest that has something which each of the others lacks.
+///
+/// A bucket keeps every such backup. Here each one is a whole file, so that rule could fill the disk.
 fn expire(
     names: &mut Vec<String>,
     keep: usize,

@@ -1,8 +1,7 @@
 //! Where the backups are kept: an S3-compatible bucket, or a directory.
 //!
-//! [`Storage`] reads and writes named objects in either. Everything else is built on it, and does not know which one it
-//! has. The exception is the scheduled backups, which are chunks in a bucket and whole files in a directory.
-//! [`Location`] finds and reads them in both forms.
+//! [`Storage`] reads and writes named objects in either, and the chunk store is built on that. Only the scheduled
+//! backups have two forms: chunks in a bucket, and whole files in a directory. [`Location`] finds and reads both.
 //!
 //! ```text
 //! owner/, hosts/             who may write here; see `owner`
