@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use basic_agent_api::Listeners;
-use basic_agent_config::{PeerSecret, Settings};
+use basic_agent_config::{Config, PeerSecret};
 use basic_agent_control::keys::OpenedKeys;
 use basic_agent_control::os::app_account;
 use basic_agent_peer::{self as peer_port, PeerPort};
@@ -49,7 +49,7 @@ pub(super) struct Node {
 }
 
 impl Opened {
-    pub(super) async fn open(settings: &Settings, secret: &PeerSecret) -> Result<Self, RunError> {
+    pub(super) async fn open(settings: &Config, secret: &PeerSecret) -> Result<Self, RunError> {
         let data_dir = &settings.node.data_dir;
         let data_dir_error = |source| RunError::DataDir {
             path: data_dir.clone(),

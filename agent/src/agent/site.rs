@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use basic_agent_config::{HttpsConfig, Settings};
+use basic_agent_config::{Config, HttpsConfig};
 use basic_agent_control::keys::Keys;
 use basic_agent_https::{Acme, Authority, Certificates, MaintenanceMode, PublicPorts, Resolver};
 use basic_agent_inspect::site::helper as network_helper;
@@ -39,7 +39,7 @@ pub(crate) struct Site {
 impl OpenedSite {
     /// `api` is the API's certificate, whose expiry is reported with the others.
     pub(super) fn open(
-        settings: &Settings,
+        settings: &Config,
         own: Option<(ClientCertificate, ServerTls)>,
         api: Option<ServerTls>,
         proxy: &Proxy,
@@ -58,7 +58,7 @@ impl OpenedSite {
 
     /// Reads `[proxy] tls_cert` and its key, if they are set.
     pub(super) fn own_certificate(
-        settings: &Settings,
+        settings: &Config,
     ) -> Result<Option<(ClientCertificate, ServerTls)>, RunError> {
         let files = settings.proxy.certificate();
         let tls = files.as_ref().map(ClientCertificate::open).transpose()?;
@@ -68,7 +68,7 @@ impl OpenedSite {
     /// The stored certificates and maintenance mode are in force when this returns, and so for the first request.
     pub(super) fn start(
         self,
-        settings: &Settings,
+        settings: &Config,
         core: &Core,
         keys: &Keys,
         proxy: &Proxy,
@@ -145,7 +145,7 @@ impl Site {
 }
 
 /// Loads the kernel's rules for passthrough before the app can respond, or removes those of earlier settings.
-pub(super) async fn prepare_passthrough(settings: &Settings) {
+pub(super) async fn prepare_passthrough(settings: &Config) {
     settings
         .diverted_ports()
         .into_iter()

@@ -7,7 +7,7 @@ use basic_agent_api::{self as api, Api};
 use basic_agent_autopilot::apps::Apps;
 use basic_agent_autopilot::deploy::{self, Deployments};
 use basic_agent_autopilot::rollout::{self, Rollouts};
-use basic_agent_config::{Config, Loaded, Settings};
+use basic_agent_config::{Config, Loaded};
 use basic_agent_control::operations::Strategies;
 use basic_agent_delivery::sync_tasks::SyncTasks;
 use basic_agent_observe::series::Series;
@@ -31,7 +31,7 @@ impl Agent {
     /// `settings` are those of `loaded`, which a reload starts from.
     pub(super) async fn start(
         opened: Opened,
-        settings: &Settings,
+        settings: &Config,
         loaded: Loaded,
         stop: watch::Sender<bool>,
     ) -> Result<Self, RunError> {

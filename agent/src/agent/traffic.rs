@@ -6,7 +6,7 @@ use std::sync::Arc;
 use basic_agent_autopilot::database_server;
 use basic_agent_autopilot::ports::{self, Forwarder};
 use basic_agent_autopilot::supervisor::Supervisor;
-use basic_agent_config::{Config, RunOn, Settings};
+use basic_agent_config::{Config, RunOn};
 use basic_agent_control::clock::ClockGuard;
 use basic_agent_control::keys::Keys;
 use basic_agent_control::operations::{self, AuditLog, ConflictLatch, Operations};
@@ -72,7 +72,7 @@ pub(super) struct Traffic {
 impl Traffic {
     pub(super) async fn start(
         opened: OpenedTraffic,
-        settings: &Settings,
+        settings: &Config,
         reloaded: &watch::Receiver<Arc<Config>>,
         draining: watch::Receiver<bool>,
         closed: watch::Receiver<bool>,
@@ -306,7 +306,7 @@ impl Traffic {
 
 /// `pages` replicates the SQLite files in the directories, if anything does.
 fn start_directories(
-    settings: &Settings,
+    settings: &Config,
     core: &Core,
     pages: Option<Primary>,
     voter: Option<Voter>,
@@ -334,7 +334,7 @@ fn start_directories(
 }
 
 fn start_links(
-    settings: &Settings,
+    settings: &Config,
     core: &Core,
     keys: &Keys,
     audit: &AuditLog,

@@ -6,7 +6,7 @@ use basic_agent_autopilot::database_server;
 use basic_agent_autopilot::jobs::Jobs;
 use basic_agent_autopilot::placement::Placement;
 use basic_agent_autopilot::supervisor::{self, Supervisor, Surroundings};
-use basic_agent_config::{Config, RunOn, Settings};
+use basic_agent_config::{Config, RunOn};
 use basic_agent_control::conditions::Conditions;
 use basic_agent_wiring::databases::{self, Databases};
 use basic_agent_wiring::error::RunError;
@@ -48,7 +48,7 @@ pub(crate) struct Roles {
 
 impl Roles {
     pub(super) fn open(
-        settings: &Settings,
+        settings: &Config,
         core: &Core,
         stores: Stores,
         supervisor: &Arc<Supervisor>,
@@ -137,7 +137,7 @@ impl Roles {
     pub(super) async fn gate(
         &self,
         database: Option<&Database>,
-        settings: &Settings,
+        settings: &Config,
         conditions: &Conditions,
     ) -> Option<Arc<dyn WriteGate>> {
         let gate = match self.primary.clone() {
@@ -157,7 +157,7 @@ impl Roles {
 
 /// Starts the task of the further database servers, which follow `first`. They wait for [`Databases::allow_start`].
 pub(super) fn start_databases(
-    settings: &Settings,
+    settings: &Config,
     core: &Core,
     first: Option<Primary>,
     barrier: Option<Barrier>,
@@ -180,7 +180,7 @@ pub(super) fn start_databases(
 
 /// The app itself starts later, with [`Supervisor::start`].
 pub(super) fn start_supervisor(
-    settings: &Settings,
+    settings: &Config,
     reloaded: &watch::Receiver<Arc<Config>>,
     core: &Core,
     app: Target,

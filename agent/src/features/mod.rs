@@ -23,7 +23,7 @@ use basic_agent_autopilot::apps::Apps;
 use basic_agent_autopilot::deploy::Deployments;
 use basic_agent_autopilot::rollout::Rollouts;
 use basic_agent_backup::service::CurrentBackups;
-use basic_agent_config::{Config, Settings};
+use basic_agent_config::Config;
 use basic_agent_control::operations::{AuditLog, Operations};
 use basic_agent_links::Links;
 use basic_agent_observe::monitor::Monitor;
@@ -48,7 +48,7 @@ use crate::agent::writer::Roles;
 /// The running parts that features use.
 pub(crate) struct Context<'a> {
     /// The settings at startup.
-    pub(crate) settings: &'a Settings,
+    pub(crate) settings: &'a Config,
     /// The current settings, which change on reload.
     pub(crate) reloaded: watch::Receiver<Arc<Config>>,
     pub(crate) reloader: &'a Arc<Reloader>,

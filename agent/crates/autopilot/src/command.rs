@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_compose::Compose;
 use basic_agent_compose::engine::COMMAND_LABEL;
-use basic_agent_config::{Installation, Settings};
+use basic_agent_config::{Config, Installation};
 use basic_agent_inspect::names;
 use basic_os::process::User;
 use basic_os::process::launch::Launch;
@@ -48,7 +48,7 @@ impl AppCommand {
     /// `shared` are the variables of `[app] environment`. An app in a container gets a new one for the command, which
     /// with a `name` cannot run twice at once.
     pub async fn prepare(
-        settings: &Settings,
+        settings: &Config,
         words: Vec<String>,
         shared: Variables,
         name: Option<&str>,
@@ -89,7 +89,7 @@ impl AppCommand {
 
     /// Like [`AppCommand::prepare`], and never in a container.
     pub(crate) async fn on_host(
-        settings: &Settings,
+        settings: &Config,
         words: Vec<String>,
         shared: Variables,
     ) -> io::Result<Self> {

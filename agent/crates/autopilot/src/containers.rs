@@ -14,7 +14,7 @@ use basic_agent_compose::leased::Process;
 use basic_agent_compose::overrides::IDLE_LABEL;
 use basic_agent_compose::server::{self, Server};
 use basic_agent_compose::{Compose, Staleness};
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_primary::redis::Redis;
 use basic_primary::{Entrance, Primary};
@@ -71,7 +71,7 @@ struct Relays {
 impl Containers {
     /// `None` without `[compose]`.
     pub fn new(
-        settings: &Settings,
+        settings: &Config,
         supervisor: Arc<Supervisor>,
         primary: Option<Primary>,
         redis: Option<Redis>,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use basic_agent_api_types::candidacy::NodeCondition;
 use basic_agent_compose::Compose;
 use basic_agent_config::WITNESS_LABEL;
-use basic_agent_config::{Config, LaunchConfig, Settings};
+use basic_agent_config::{Config, LaunchConfig};
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::records::Records;
 use basic_agent_rollout::files::parse_env;
@@ -83,7 +83,7 @@ pub struct Surroundings {
 
 impl Surroundings {
     /// Fails if `[app] environment_file` is unreadable or invalid.
-    pub fn new(settings: &Settings) -> io::Result<Self> {
+    pub fn new(settings: &Config) -> io::Result<Self> {
         let process = &settings.process;
         let variables = process.environment_file.as_deref().map(read_variables);
         Ok(Self {

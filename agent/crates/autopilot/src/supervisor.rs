@@ -13,7 +13,7 @@ use basic_agent_api_types::autopilot::{AppProcess, Phase, ProcessState, ServiceP
 use basic_agent_api_types::candidacy::ConditionKind;
 use basic_agent_api_types::candidacy::NodeCondition;
 use basic_agent_api_types::finding::Finding;
-use basic_agent_config::{Config, RunOn, Settings};
+use basic_agent_config::{Config, RunOn};
 use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_control::health::LocalHealth;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
@@ -104,7 +104,7 @@ pub(crate) struct Restarting<'a>(&'a Supervisor);
 
 impl Supervisor {
     /// Returns the handle and its task. The app starts with [`Supervisor::start`].
-    pub fn new(settings: &Settings, parts: Parts) -> (Arc<Self>, impl Future<Output = ()> + use<>) {
+    pub fn new(settings: &Config, parts: Parts) -> (Arc<Self>, impl Future<Output = ()> + use<>) {
         let launch = settings.launch.clone();
         let context = Arc::new(Context {
             node: parts.conditions.cluster().identity().id.to_string(),

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_config::{Loaded, Settings, Sources, read_backup_secret};
+use basic_agent_config::{Config, Loaded, Sources, read_backup_secret};
 use basic_agent_control::keys::KeyFile;
 use basic_agent_control::records::{Records, Table};
 use basic_agent_control::rpc::Rpc;
@@ -94,12 +94,12 @@ impl GeneratedKey {
     }
 
     /// Whether these settings use the key, and this node does not have it yet.
-    pub(crate) fn is_lacking(&self, settings: &Settings) -> bool {
+    pub(crate) fn is_lacking(&self, settings: &Config) -> bool {
         uses_it(settings) && !*self.is_stored.borrow()
     }
 
     /// The settings, with this key's file if they need one.
-    pub(crate) fn add_to(&self, loaded: &Loaded) -> Settings {
+    pub(crate) fn add_to(&self, loaded: &Loaded) -> Config {
         let mut settings = loaded.config.clone();
         if uses_it(&settings) {
             settings.backup.key_file = Some(self.path());
@@ -112,7 +112,7 @@ impl GeneratedKey {
     ///
     /// Upgrade from 0.2.0: returns false if that must wait, because a member may run that release, which could not
     /// continue an encrypted log.
-    pub(crate) async fn obtain(&self, settings: &Settings) -> io::Result<bool> {
+    pub(crate) async fn obtain(&self, settings: &Config) -> io::Result<bool> {
         let responses = self.exchange(None).await;
         let have_all_responded =
             responses.iter().all(Result::is_ok) && !self.rpc.has_stopped_member();
@@ -164,7 +164,7 @@ impl GeneratedKey {
     }
 }
 
-fn uses_it(settings: &Settings) -> bool {
+fn uses_it(settings: &Config) -> bool {
     settings.backup.dir.is_some() && settings.backup.key_file.is_none()
 }
 
@@ -200,7 +200,7 @@ async fn keep(
 }
 
 /// A directory that cannot be read gets the key, so that nothing new is stored there without one.
-async fn has_unencrypted_log(settings: &Settings) -> bool {
+async fn has_unencrypted_log(settings: &Config) -> bool {
     let location = Location::of(settings, &settings.offsite);
     let location = location.filter(|_| settings.offsite.continuous);
     match location.map(|location| Storage::open(&location, &settings.offsite)) {

@@ -33,7 +33,7 @@ pub trait Follow: Send {
     fn follow<'a>(
         &'a mut self,
         archive: Archive<'a>,
-        settings: &'a basic_agent_config::Settings,
+        settings: &'a basic_agent_config::Config,
         output: &'a mut dyn crate::Console,
     ) -> futures_util::future::LocalBoxFuture<'a, std::io::Result<Vec<String>>>;
 }

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use basic_agent_api_types::finding::Finding;
-use basic_agent_config::{Loaded, Settings};
+use basic_agent_config::{Config, Loaded};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
@@ -169,7 +169,7 @@ impl Service {
         self
     }
 
-    fn open(&self, settings: &Settings) -> Option<Arc<Backups>> {
+    fn open(&self, settings: &Config) -> Option<Arc<Backups>> {
         let node = &self.node;
         let location = Location::of(settings, &settings.offsite)?;
         let hosts = self.hosts.clone();
@@ -280,7 +280,7 @@ impl Monitored for CurrentBackups {
 }
 
 /// Returns once `[backup]` differs from that of `running`.
-async fn changed(settings: &mut watch::Receiver<Loaded>, running: &Settings) {
+async fn changed(settings: &mut watch::Receiver<Loaded>, running: &Config) {
     loop {
         let now = settings.borrow_and_update().config.clone();
         if now.backup != running.backup || now.offsite != running.offsite {

@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use basic_agent_api_types::jobs::WriterStatus;
 use basic_agent_autopilot::command::AppCommand;
-use basic_agent_config::{Config, Environment, Settings, Sources};
+use basic_agent_config::{Config, Environment, Sources};
 use basic_agent_rollout::files::parse_env;
 use basic_agent_setup::systemd::service;
 use clap::Args;
@@ -95,7 +95,7 @@ fn replace_process(command: &AppCommand) -> io::Error {
 
 /// The writer's SQLite files overwrite those of a standby.
 async fn require_writer(
-    settings: &Settings,
+    settings: &Config,
     client: &Client,
     output: &mut Output,
 ) -> Result<(), CliError> {
@@ -118,7 +118,7 @@ async fn require_writer(
 }
 
 async fn shared_variables(
-    settings: &Settings,
+    settings: &Config,
     client: &Client,
 ) -> Result<io::Result<Vec<(String, String)>>, CliError> {
     let Some(file) = &settings.launch.environment else {

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use basic_agent_config::{Environment, Settings};
+use basic_agent_config::{Config, Environment};
 use basic_os::program::Program;
 use clap::builder::Resettable;
 use clap::{Arg, Args};
@@ -58,7 +58,7 @@ impl Setup {
 }
 
 /// Names what protects a site besides the cluster, and is not set up yet.
-pub(super) fn note_missing(settings: &Settings, output: &mut Output) {
+pub(super) fn note_missing(settings: &Config, output: &mut Output) {
     output.remark(format_args!("still to do, with the manual in {MANUAL}:"));
     output.remark("  - give the site an address that follows the cluster, unless it has one; until then visitors depend on one host (address.md)");
     if settings.backup.dir.is_none() && settings.offsite.url.is_none() {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use std::{fs, io};
 
-use basic_agent_config::{ComposeConfig, Settings};
+use basic_agent_config::{ComposeConfig, Config};
 use basic_os::program::{Failure, Program, last_lines};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
@@ -51,7 +51,7 @@ pub struct Compose {
 
 impl Compose {
     /// `None` without `[compose]`.
-    pub fn of(settings: &Settings) -> Option<Self> {
+    pub fn of(settings: &Config) -> Option<Self> {
         let config = settings.compose.clone()?;
         Some(Self {
             engine: Engine::at(&config.engine),

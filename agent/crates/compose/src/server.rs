@@ -7,7 +7,7 @@ use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_os::paths::{self, Intent, Owner};
 use basic_os::program::Program;
 use basic_primary::Image;
@@ -133,7 +133,7 @@ impl Kind {
 
 impl Server {
     /// That of `[database]` comes first, then the further database servers, and Redis last.
-    pub fn all(settings: &Settings) -> Vec<Self> {
+    pub fn all(settings: &Config) -> Vec<Self> {
         let Some(compose) = &settings.compose else {
             return Vec::new();
         };
@@ -151,7 +151,7 @@ impl Server {
     }
 
     /// `settings` are those in which the service's server is `[database]`.
-    fn of_database(service: &str, settings: &Settings) -> Option<Self> {
+    fn of_database(service: &str, settings: &Config) -> Option<Self> {
         let endpoint = settings.database.endpoint();
         let kind = if endpoint.is_some_and(|it| it.is_postgres) {
             Kind::Postgres
@@ -167,7 +167,7 @@ impl Server {
     }
 
     /// The server of `[databases.NAME]`, if it runs from an image.
-    pub fn further(settings: &Settings, name: &str) -> Option<Self> {
+    pub fn further(settings: &Config, name: &str) -> Option<Self> {
         let service = settings.compose.as_ref()?.databases.get(name)?;
         Self::of_database(service, &settings.further_database(name)?)
     }

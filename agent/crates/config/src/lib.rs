@@ -118,7 +118,7 @@ pub use secrets::{KEYS_FILE_NAME, SECRET_FILE_NAME, write_secret};
 pub use secrets::{PeerSecret, PeerSecretSource, SecretError};
 pub use service::ServiceLaunch;
 pub use service::{ProcessOverrides, ServiceSettings};
-pub use settings::{Config, DirectorySettings, ProcessSettings, Settings};
+pub use settings::{Config, DirectorySettings, ProcessSettings};
 pub use sources::Sources;
 pub use store::StoreSettings;
 pub use suggestion::Hint;

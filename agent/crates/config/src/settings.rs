@@ -100,9 +100,6 @@ pub struct Config {
     pub offsite: OffsiteConfig,
 }
 
-/// Another name of [`Config`].
-pub type Settings = Config;
-
 /// The replicated directories.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DirectorySettings {

@@ -10,7 +10,7 @@ use basic_agent_api_types::inspection::InventoryEntry as Entry;
 use basic_agent_compose::Compose;
 use basic_agent_compose::engine::{Container, Listed, MountPoint, PROJECT_LABEL};
 use basic_agent_compose::server::Server;
-use basic_agent_config::{RunOn, Settings};
+use basic_agent_config::{Config, RunOn};
 use basic_agent_control::os::addresses;
 use basic_agent_host::process::Process;
 use basic_agent_host::sockets::{self, Address};
@@ -33,7 +33,7 @@ pub fn servers() -> Vec<(Service, Process)> {
 }
 
 /// For an app in a container that the agent does not run. Any of those servers may be the app's.
-pub(super) fn unknown_servers(settings: &Settings) -> Vec<Finding> {
+pub(super) fn unknown_servers(settings: &Config) -> Vec<Finding> {
     let is_covered = |service: Service| match service.is_sql() {
         true => settings.database.endpoint().is_some(),
         false => service == Service::Redis && settings.redis.is_some(),
@@ -74,7 +74,7 @@ impl Report {
 
 pub(super) async fn examine(
     compose: &Compose,
-    settings: &Settings,
+    settings: &Config,
     seen: &mut Seen,
 ) -> io::Result<Report> {
     let placed = settings.containers();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use basic_agent_api_types::finding::Finding;
 use basic_agent_api_types::inspection::{InventoryClass as Class, InventoryEntry as Entry};
 use basic_agent_compose::Compose;
-use basic_agent_config::{RunOn, Settings};
+use basic_agent_config::{Config, RunOn};
 use basic_agent_host::files::PathFacts as _;
 use basic_agent_host::process::Process;
 use basic_agent_host::signals::Validity;
@@ -53,7 +53,7 @@ const CODE_INTERVAL: Duration = Duration::from_secs(600);
 /// app's process exits or the file is deleted.
 #[derive(Debug)]
 pub struct Inspector {
-    pub(crate) settings: Settings,
+    pub(crate) settings: Config,
     compose: Option<Compose>,
     known: Option<Known>,
     /// The other programs whose state is the app's.
@@ -114,7 +114,7 @@ impl Known {
 
 impl Inspector {
     /// An inspector for a node with these settings.
-    pub fn of(settings: Settings) -> Self {
+    pub fn of(settings: Config) -> Self {
         let installation = Installation::read(&settings.node.data_dir).inspect_err(
             |error| warn!(%error, "cannot read what the set-up has recorded about the app"),
         );
@@ -122,7 +122,7 @@ impl Inspector {
     }
 
     /// For a node whose files have not been written yet.
-    pub fn with(settings: Settings, installation: Installation) -> Self {
+    pub fn with(settings: Config, installation: Installation) -> Self {
         Self {
             compose: Compose::of(&settings),
             inventory: Arc::new(Mutex::new(Inventory::open(&settings, &installation))),

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_host::sockets::Address;
 
 use super::service::{Connection, Service};
@@ -15,7 +15,7 @@ pub(super) const LOCKS: &str = "locks";
 /// The subject of the finding about extended attributes.
 pub(super) const ATTRIBUTES: &str = "attributes";
 
-pub(super) fn database(settings: &Settings, path: &Path) -> Finding {
+pub(super) fn database(settings: &Config, path: &Path) -> Finding {
     let shown = path.display();
     let next = match &settings.database {
         database if database.url.is_none() => {
@@ -36,7 +36,7 @@ pub(super) fn database(settings: &Settings, path: &Path) -> Finding {
         .next(next)
 }
 
-pub(super) fn connection(settings: &Settings, connection: &Connection) -> Option<Finding> {
+pub(super) fn connection(settings: &Config, connection: &Connection) -> Option<Finding> {
     let Connection {
         service,
         address,
@@ -75,12 +75,12 @@ pub(super) fn connection(settings: &Settings, connection: &Connection) -> Option
 }
 
 /// Whether one of `[stores.NAME]` has this address's port.
-pub(super) fn is_kept(settings: &Settings, address: &Address) -> bool {
+pub(super) fn is_kept(settings: &Config, address: &Address) -> bool {
     matches!(address, Address::Ip(own) if settings.store_at(own.port()).is_some())
 }
 
 /// The end of a sentence that offers to keep a store on its host. It is empty for an address that cannot be forwarded.
-pub(super) fn advice_for_store(settings: &Settings, name: &str, address: &Address) -> String {
+pub(super) fn advice_for_store(settings: &Config, name: &str, address: &Address) -> String {
     if !matches!(address, Address::Ip(own) if own.ip().is_loopback()) {
         return String::new();
     }
@@ -91,14 +91,14 @@ pub(super) fn advice_for_store(settings: &Settings, name: &str, address: &Addres
     )
 }
 
-pub(super) fn is_relayed(settings: &Settings, connection: &Connection) -> bool {
+pub(super) fn is_relayed(settings: &Config, connection: &Connection) -> bool {
     (settings.redis.iter()).any(|redis| match &connection.address {
         Address::Ip(address) => address.port() == redis.url.port,
         Address::Unix(path) => redis.socket.as_ref() == Some(path),
     })
 }
 
-pub(super) fn is_configured(settings: &Settings, connection: &Connection) -> bool {
+pub(super) fn is_configured(settings: &Config, connection: &Connection) -> bool {
     let databases = settings.databases.values().chain([&settings.database]);
     databases
         .filter_map(|database| database.endpoint())

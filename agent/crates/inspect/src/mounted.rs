@@ -10,7 +10,7 @@ use basic_agent_api_types::inspection::{InventoryClass as Class, InventoryEntry 
 use basic_agent_compose::Compose;
 use basic_agent_compose::engine::{Container, MountPoint};
 use basic_agent_compose::server::Server;
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 
 use super::containers::Report;
 use super::findings::unreplicated;
@@ -98,7 +98,7 @@ fn harmless(target: &Path, source_name: &str) -> Option<Harmless> {
 /// The named volumes that the project has gained since the set-up. Every node sees them, before anything is written.
 pub(super) async fn uncovered_volumes(
     compose: &Compose,
-    settings: &Settings,
+    settings: &Config,
 ) -> io::Result<Vec<Finding>> {
     let project = compose.project().await?;
     let covered = covered_paths(settings);
@@ -134,7 +134,7 @@ pub(super) async fn uncovered_volumes(
     Ok(findings)
 }
 
-fn covered_paths(settings: &Settings) -> Vec<PathBuf> {
+fn covered_paths(settings: &Config) -> Vec<PathBuf> {
     let servers = Server::all(settings);
     let covered = settings.directories.paths.values().map(PathBuf::as_path);
     let covered = covered
@@ -149,7 +149,7 @@ pub(super) fn examine_mounts(
     name: &str,
     mounts: &[MountPoint],
     started: SystemTime,
-    settings: &Settings,
+    settings: &Config,
     report: &mut Report,
 ) {
     let covered = covered_paths(settings);

@@ -19,7 +19,7 @@ use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::inspection::{Inspection, InventoryClass as Class};
 use basic_agent_api_types::rfc3339;
 use basic_agent_backup::unreplicated;
-use basic_agent_config::{Loaded, RunOn, Settings};
+use basic_agent_config::{Config, Loaded, RunOn};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_agent_host::facts::{Purpose, Snapshot};
@@ -202,7 +202,7 @@ struct Worker {
 }
 
 impl Worker {
-    fn start(settings: Settings, changed: Arc<Notify>) -> Self {
+    fn start(settings: Config, changed: Arc<Notify>) -> Self {
         let inspector = Inspector::of(settings);
         let configured = inspector.configured_scope();
         let start = || {
@@ -230,7 +230,7 @@ impl Worker {
         }
     }
 
-    fn sample_if_needed(&mut self, settings: &Settings) {
+    fn sample_if_needed(&mut self, settings: &Config) {
         let began = Instant::now();
         self.reason = self.reason_to_sample(settings);
         if let Some(reason) = self
@@ -284,7 +284,7 @@ impl Worker {
     }
 
     /// A reload can add and remove services.
-    fn reload(&mut self, settings: Settings) {
+    fn reload(&mut self, settings: Config) {
         self.inspector.settings.services = settings.services;
         self.inspector.settings.dismiss = settings.dismiss;
         self.configured = self.inspector.configured_scope();
@@ -297,7 +297,7 @@ impl Worker {
             .is_some_and(|it| it.watched_since().is_some())
     }
 
-    fn reason_to_sample(&mut self, settings: &Settings) -> Option<Reason> {
+    fn reason_to_sample(&mut self, settings: &Config) -> Option<Reason> {
         let is_stopped = self.hidden == Some(Hidden::NotRunning);
         let service = self.observer.as_ref().filter(|it| it.is_service());
         if is_stopped && (service.is_none() || settings.process.unit.is_none()) {

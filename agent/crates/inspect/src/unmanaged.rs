@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 
 use super::crontab::Line;
 use super::marks::{Evidence, Marks, runs_in_project};
@@ -55,7 +55,7 @@ pub const ADVICE_FOR_PROCESS: &str = "stop it, and add [services.NAME] with `sud
 
 /// Only certain evidence counts, because nobody confirms this list.
 pub(super) fn findings(
-    settings: &Settings,
+    settings: &Config,
     marks: &Marks,
     units: &[Unit],
     lines: &[Line],

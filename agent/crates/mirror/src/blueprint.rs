@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use basic_agent_config::{Installation, Settings};
+use basic_agent_config::{Config, Installation};
 use basic_agent_inspect::names::file_name;
 use basic_agent_inspect::roots::{children, entries, matching};
 use serde::{Deserialize, Serialize};
@@ -65,7 +65,7 @@ impl Blueprint {
     }
 
     /// The caller holds the store's lock.
-    pub(crate) fn draw(store: &Store, settings: &Settings) -> Result<Self> {
+    pub(crate) fn draw(store: &Store, settings: &Config) -> Result<Self> {
         let trees = store.state()?.current().ok_or(Error::NoSnapshot)?.index;
         let capture = |scope| {
             Ok::<_, Error>(

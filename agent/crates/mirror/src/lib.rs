@@ -24,7 +24,7 @@ pub mod validation;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_config::{Loaded, Settings};
+use basic_agent_config::{Config, Loaded};
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::rpc::Rpc;
 use basic_agent_rollout::files::Files;
@@ -53,7 +53,7 @@ pub struct Parts {
 impl Parts {
     /// The settings in force. `--detect` lists the app's settings files in `[files]`, but nothing delivers one until an
     /// operator stores a version of it. Until then it is a file like any other, and is left out of that table here.
-    fn settings(&self) -> Settings {
+    fn settings(&self) -> Config {
         let mut settings = self.settings.borrow().config.clone();
         let delivered = self.files.managed_paths();
         settings

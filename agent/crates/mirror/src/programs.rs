@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
-use basic_agent_config::{ProcessOverrides, ServiceLaunch, Settings};
+use basic_agent_config::{Config, ProcessOverrides, ServiceLaunch};
 use basic_agent_inspect::names;
 use basic_agent_inspect::roots::{entries, matching};
 use basic_agent_inspect::site::renewal::assignments;
@@ -48,7 +48,7 @@ pub(crate) struct Programs {
 }
 
 impl Programs {
-    pub(crate) fn find(settings: &Settings) -> Result<Self> {
+    pub(crate) fn find(settings: &Config) -> Result<Self> {
         let process = &settings.process;
         let of_command = |words: &[String], own: &ProcessOverrides| Program {
             user: own.user.clone().or(process.user.clone()),
@@ -241,7 +241,7 @@ impl Program {
 }
 
 /// The places that other parts of the agent replicate, or that are the agent's own or a store's.
-pub(crate) fn managed_paths(settings: &Settings) -> BTreeSet<PathBuf> {
+pub(crate) fn managed_paths(settings: &Config) -> BTreeSet<PathBuf> {
     let mut paths = BTreeSet::from_iter(settings.directories.paths.values().cloned());
     paths.insert(settings.node.data_dir.clone());
     paths.extend(

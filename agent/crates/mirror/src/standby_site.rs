@@ -5,7 +5,7 @@ use std::time::{Instant, SystemTime};
 
 use basic_agent_backup::Console;
 use basic_agent_backup::mirror::{Archive, Follow};
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use futures_util::future::LocalBoxFuture;
 use tracing::info;
 
@@ -32,7 +32,7 @@ impl Follow for Installer {
     fn follow<'a>(
         &'a mut self,
         archive: Archive<'a>,
-        settings: &'a Settings,
+        settings: &'a Config,
         output: &'a mut dyn Console,
     ) -> LocalBoxFuture<'a, io::Result<Vec<String>>> {
         Box::pin(async move {
@@ -55,7 +55,7 @@ impl Follow for Installer {
 }
 
 impl Installer {
-    async fn install(&mut self, index: Blob, settings: Settings) -> Result<()> {
+    async fn install(&mut self, index: Blob, settings: Config) -> Result<()> {
         let collects = self
             .collected
             .is_none_or(|last| last.elapsed() > COLLECTION_INTERVAL);
@@ -102,7 +102,7 @@ impl Installer {
     }
 
     /// It looks again while something is missing, which the operator may have installed.
-    fn compare(&mut self, settings: &Settings) -> Result<Vec<String>> {
+    fn compare(&mut self, settings: &Config) -> Result<Vec<String>> {
         let Some((_, blueprint)) = self
             .installed
             .as_ref()

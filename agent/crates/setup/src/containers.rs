@@ -9,7 +9,7 @@ use std::time::UNIX_EPOCH;
 
 use basic_agent_compose::Compose;
 use basic_agent_compose::server::{Kind, Server, Start};
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_wiring::redis;
 use basic_os::paths::{self, Intent};
 use futures_util::future::try_join_all;
@@ -35,7 +35,7 @@ pub(crate) struct ProjectTakeover {
 }
 
 /// Gets the servers of a node's project ready to run, if it has one.
-pub fn prepare(settings: &Settings) -> Result<()> {
+pub fn prepare(settings: &Config) -> Result<()> {
     let Some(compose) = Compose::of(settings) else {
         return Ok(());
     };
@@ -43,7 +43,7 @@ pub fn prepare(settings: &Settings) -> Result<()> {
 }
 
 /// Creates the containers and the volumes that a new host lacks, and starts nothing.
-pub(crate) fn create(settings: &Settings) -> Result<()> {
+pub(crate) fn create(settings: &Config) -> Result<()> {
     let Some(compose) = Compose::of(settings) else {
         return Ok(());
     };
@@ -63,7 +63,7 @@ pub(crate) fn create(settings: &Settings) -> Result<()> {
 }
 
 /// Copies the servers' images out of the engine. That takes seconds, during which the project still serves.
-pub(crate) fn copy_images(settings: &Settings) -> Result<()> {
+pub(crate) fn copy_images(settings: &Config) -> Result<()> {
     let Some(compose) = Compose::of(settings) else {
         return Ok(());
     };
@@ -74,7 +74,7 @@ pub(crate) fn copy_images(settings: &Settings) -> Result<()> {
 }
 
 /// The user, group and mode of each replicated directory of a project.
-pub(crate) fn owners(settings: &Settings) -> BTreeMap<String, (u32, u32, u32)> {
+pub(crate) fn owners(settings: &Config) -> BTreeMap<String, (u32, u32, u32)> {
     let directories = settings.directories.paths.iter();
     let owned = directories.filter_map(|(name, path)| {
         let it = paths::metadata(path).ok()?;
@@ -85,7 +85,7 @@ pub(crate) fn owners(settings: &Settings) -> BTreeMap<String, (u32, u32, u32)> {
 
 /// Gives this host's directories those of [`owners`]. A new volume is root's, and so would be the copies in it.
 pub(crate) fn set_owners(
-    settings: &Settings,
+    settings: &Config,
     owners: &BTreeMap<String, (u32, u32, u32)>,
 ) -> Result<()> {
     for (name, path) in &settings.directories.paths {
@@ -105,7 +105,7 @@ fn failed(error: io::Error) -> Error {
 
 impl ProjectTakeover {
     /// An interrupted attempt can be repeated.
-    pub(crate) fn run(&self, settings: &Settings) -> Result<()> {
+    pub(crate) fn run(&self, settings: &Config) -> Result<()> {
         let Some(compose) = Compose::of(settings) else {
             return Ok(());
         };
@@ -143,7 +143,7 @@ impl ProjectTakeover {
     }
 
     /// The shell commands that put the project back, however far [`Self::run`] has got. No agent may be running.
-    pub(crate) fn reversal(&self, settings: &Settings) -> String {
+    pub(crate) fn reversal(&self, settings: &Config) -> String {
         let Some(compose) = Compose::of(settings) else {
             return String::new();
         };
@@ -217,7 +217,7 @@ async fn stop(compose: &Compose, services: &[&str]) -> io::Result<()> {
 async fn create_account(
     compose: &Compose,
     server: &Server,
-    settings: &Settings,
+    settings: &Config,
     further: Option<&str>,
 ) -> io::Result<()> {
     const INSIDE: &str = "/basic-agent-account.sql";
@@ -289,7 +289,7 @@ async fn create_account(
 async fn save_redis(
     compose: &Compose,
     server: &Server,
-    settings: &Settings,
+    settings: &Config,
 ) -> io::Result<Option<String>> {
     let listed = compose.containers().await?;
     let found = listed.iter().find(|it| it.service() == server.service);

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf, absolute};
 
 use basic_agent_config::{
     Config, ConfigErrors, Environment, FlagValue, Loaded, PeerSecret, SECRET_FILE_NAME, SET,
-    SecretError, Settings, Sources, write_secret,
+    SecretError, Sources, write_secret,
 };
 use basic_agent_control::keys::KeyFile;
 use basic_os::atomic::replace;
@@ -38,7 +38,7 @@ pub struct NewNode {
     /// The settings with their origins.
     pub loaded: Loaded,
     /// The settings of `loaded`.
-    pub settings: Settings,
+    pub settings: Config,
 }
 
 /// The configuration file to write: as given, or the usual one in the working directory.
@@ -252,7 +252,7 @@ impl Draft {
 }
 
 /// Flags that replace the relative paths of the app's data, because the agent may run in another directory.
-fn absolute_paths(settings: &Settings) -> Result<Vec<FlagValue>, SetupError> {
+fn absolute_paths(settings: &Config) -> Result<Vec<FlagValue>, SetupError> {
     let mut flags = Vec::new();
     if let Some(path) = settings
         .database

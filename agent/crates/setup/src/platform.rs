@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_os::account::Names;
 use basic_os::{paths, unit};
 
@@ -31,7 +31,7 @@ struct Facts {
 }
 
 /// Changes nothing.
-pub fn check(settings: &Settings, is_service: bool, output: &mut dyn Operator) -> Result<()> {
+pub fn check(settings: &Config, is_service: bool, output: &mut dyn Operator) -> Result<()> {
     let mode = paths::if_present(fs::read_to_string(SELINUX_MODE));
     if mode
         .map_err(about(SELINUX_MODE.as_ref()))?
@@ -53,7 +53,7 @@ pub fn other_admin_group() -> Option<&'static str> {
 }
 
 impl Facts {
-    fn of(settings: &Settings, is_service: bool) -> Result<Self> {
+    fn of(settings: &Config, is_service: bool) -> Result<Self> {
         let unknown =
             |error: &dyn std::fmt::Display| Error::Failed(format!("cannot ask systemd: {error}"));
         let mut calendar_timers = Vec::new();

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_os::paths::{self, Intent};
 
 use crate::{Error, Operator};
@@ -26,7 +26,7 @@ impl From<PreflightError> for Error {
 }
 
 /// Prints what needs attention. With `is_strict`, a failure is an error.
-pub fn check(settings: &Settings, is_strict: bool, output: &mut dyn Operator) -> Result<(), Error> {
+pub fn check(settings: &Config, is_strict: bool, output: &mut dyn Operator) -> Result<(), Error> {
     if is_strict {
         check_paths(settings, output)?;
     }
@@ -34,7 +34,7 @@ pub fn check(settings: &Settings, is_strict: bool, output: &mut dyn Operator) ->
 }
 
 /// Checks the ports and the app. It leaves out the database, whose server may be about to be taken over.
-pub(crate) fn check_ports(settings: &Settings, output: &mut dyn Operator) -> Result<(), Error> {
+pub(crate) fn check_ports(settings: &Config, output: &mut dyn Operator) -> Result<(), Error> {
     let mut config = settings.clone();
     config.database.url = None;
     config.database.server = None;
@@ -43,7 +43,7 @@ pub(crate) fn check_ports(settings: &Settings, output: &mut dyn Operator) -> Res
 
 /// Checks the ports, the database and the app.
 pub(crate) fn check_config(
-    settings: &Settings,
+    settings: &Config,
     is_strict: bool,
     output: &mut dyn Operator,
 ) -> Result<(), Error> {
@@ -54,7 +54,7 @@ pub(crate) fn check_config(
 }
 
 /// The agent creates what is missing, so a misspelled path would go unnoticed.
-pub(crate) fn check_paths(settings: &Settings, output: &mut dyn Operator) -> Result<(), Error> {
+pub(crate) fn check_paths(settings: &Config, output: &mut dyn Operator) -> Result<(), Error> {
     let file = settings.database.sqlite_file().map(Path::to_owned);
     let directories = &settings.directories.paths;
     for path in file.iter().chain(directories.values()) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use basic_agent_compose::Compose;
 use basic_agent_compose::server::{Kind, Server};
-use basic_agent_config::{Loaded, Settings};
+use basic_agent_config::{Config, Loaded};
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_peer::{Connector, Protocol};
 use basic_agent_wiring::primary;
@@ -126,7 +126,7 @@ pub fn serve(rpc: &Rpc, cluster: &Cluster, settings: watch::Receiver<Loaded>) {
 }
 
 /// The version of the database server that this node runs, as far as all nodes must share it. `None` if it runs none.
-pub(crate) async fn database_version(settings: &Settings) -> Result<Option<String>> {
+pub(crate) async fn database_version(settings: &Config) -> Result<Option<String>> {
     let in_image = Server::all(settings)
         .into_iter()
         .find(|it| it.kind != Kind::Redis);
@@ -164,7 +164,7 @@ impl Contact {
     }
 
     /// Tests the ways between this host and the member at `member`. An error means that they are unknown.
-    pub(crate) async fn probe(&self, member: SocketAddr, settings: &Settings) -> io::Result<Ways> {
+    pub(crate) async fn probe(&self, member: SocketAddr, settings: &Config) -> io::Result<Ways> {
         let listen = settings.peer.listen;
         let listener = TcpListener::bind(listen).await?;
         let socket = UdpSocket::bind(listen).await?;
@@ -269,7 +269,7 @@ fn any_port(to: SocketAddr) -> SocketAddr {
     SocketAddr::new(listen_for(to).ip(), 0)
 }
 
-pub(crate) fn measure(settings: &Settings) -> Survey {
+pub(crate) fn measure(settings: &Config) -> Survey {
     let server = settings
         .database
         .server

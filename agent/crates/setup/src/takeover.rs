@@ -11,7 +11,7 @@ use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_host::process::Process;
 use basic_agent_inspect::roots::Account;
 use basic_os::atomic::{directory_of, replace, sync_parent};
@@ -61,7 +61,7 @@ impl Takeover {
 
     /// The shell commands that put this host's own files back, however far [`Self::finish`] has got. What has taken their
     /// place moves to the data directory.
-    pub(crate) fn reversal(settings: &Settings) -> String {
+    pub(crate) fn reversal(settings: &Config) -> String {
         let data_dir = &settings.node.data_dir;
         let saved = Self::saved_in(data_dir);
         let restored = data_dir.join("restored");
@@ -104,7 +104,7 @@ impl Takeover {
     }
 
     /// Does the work, if there is any. An interrupted attempt can be repeated.
-    pub fn finish(settings: &Settings, output: &mut dyn Operator) -> Result<(), Error> {
+    pub fn finish(settings: &Config, output: &mut dyn Operator) -> Result<(), Error> {
         let path = settings.node.data_dir.join(FILE_NAME);
         let finish = || {
             let this: Self = serde_json::from_slice(&fs::read(&path)?)?;
@@ -204,7 +204,7 @@ pub(crate) fn relaunch(process: &Process) -> String {
     )
 }
 
-fn set_aside(settings: &Settings) -> io::Result<()> {
+fn set_aside(settings: &Config) -> io::Result<()> {
     let saved = Takeover::saved_in(&settings.node.data_dir);
     if let Some(unit) = &settings.process.unit {
         service::run(&["systemctl", "stop", "--", unit]).map_err(io::Error::other)?;
@@ -233,7 +233,7 @@ fn set_aside(settings: &Settings) -> io::Result<()> {
     Ok(())
 }
 
-fn files_to_move(settings: &Settings) -> Vec<PathBuf> {
+fn files_to_move(settings: &Config) -> Vec<PathBuf> {
     let directories = settings
         .directories
         .paths
@@ -280,7 +280,7 @@ fn wait_until_closed(files: &[PathBuf], timeout: Duration) -> io::Result<()> {
     Ok(())
 }
 
-fn is_ignored(settings: &Settings, entry: &Path) -> bool {
+fn is_ignored(settings: &Config, entry: &Path) -> bool {
     let name = entry.file_name().unwrap_or_default().to_string_lossy();
     let mut patterns = settings.directories.ignore.iter();
     name == "lost+found"
@@ -298,7 +298,7 @@ fn name_pattern(path: &Path) -> String {
     quoted(escaped.as_ref())
 }
 
-fn sqlite_files(settings: &Settings) -> impl Iterator<Item = PathBuf> {
+fn sqlite_files(settings: &Config) -> impl Iterator<Item = PathBuf> {
     let file = settings.database.sqlite_file();
     file.into_iter().flat_map(|file| {
         SQLITE_SUFFIXES.map(|suffix| {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::os::resources::{DiskSpace, OpenFiles};
 use basic_balancer::{Resource, ResourceBudget, Spool};
@@ -22,7 +22,7 @@ pub struct ProxyBudget {
 
 impl ProxyBudget {
     /// The budgets of the node with this id.
-    pub fn new(node: &str, settings: &Settings) -> Arc<Self> {
+    pub fn new(node: &str, settings: &Config) -> Arc<Self> {
         let bytes_max = usize::try_from(settings.buffers.memory_max.as_u64());
         let bytes_max = bytes_max.unwrap_or(usize::MAX);
         Arc::new(Self {
@@ -79,7 +79,7 @@ impl Monitored for ProxyBudget {
 }
 
 /// The disk space for request bodies, if they are buffered. They never take the last of the store's disk.
-pub fn spool(settings: &Settings) -> Option<Spool> {
+pub fn spool(settings: &Config) -> Option<Spool> {
     let buffers = &settings.buffers;
     buffers.buffers_request_bodies.then(|| {
         Spool::new(

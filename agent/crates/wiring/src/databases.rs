@@ -14,7 +14,7 @@ use std::{fmt, io};
 
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::finding::{Finding, Kind, Severity};
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
@@ -92,7 +92,7 @@ impl Databases {
     ///
     /// # Errors
     /// If a stored writer record cannot be read.
-    pub fn open(settings: &Settings, parts: &Parts) -> io::Result<(Self, BoxFuture<'static, ()>)> {
+    pub fn open(settings: &Config, parts: &Parts) -> io::Result<(Self, BoxFuture<'static, ()>)> {
         let cluster = parts.conditions.cluster();
         let mut this = Self {
             node: cluster.identity().id.to_string(),
@@ -225,7 +225,7 @@ impl Server {
     /// `settings` are those in which this server is `[database]`, and `data_dir` is the agent's own.
     fn open(
         name: &str,
-        settings: &Settings,
+        settings: &Config,
         data_dir: &Path,
         voter: Voter,
         parts: &Parts,

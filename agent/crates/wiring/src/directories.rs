@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
@@ -29,7 +29,7 @@ const IDLE_LAG_MAX: Duration = Duration::from_millis(500);
 const SERVING_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// The settings; `None` on a node without directories.
-pub fn settings(settings: &Settings) -> Option<basic_directories::Config> {
+pub fn settings(settings: &Config) -> Option<basic_directories::Config> {
     let directories = &settings.directories;
     if directories.paths.is_empty() || settings.node.is_witness() {
         return None;
@@ -136,7 +136,7 @@ pub(crate) fn conditions(directories: &Directories, lags: bool) -> Vec<NodeCondi
     conditions
 }
 
-fn state_dir(settings: &Settings) -> PathBuf {
+fn state_dir(settings: &Config) -> PathBuf {
     settings.node.data_dir.join("directories")
 }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_balancer::{EndpointId, GateFuture, ResponseGate};
 use basic_directories::{Directories, Outcome};
 use basic_membership::Cluster;
@@ -116,7 +116,7 @@ impl Holds {
 
 /// What a node's writes to the database and to Redis wait for, so that no process on another node learns of a file
 /// before it is there. `None` if there are no files, or all processes run on one node.
-pub fn barrier(settings: &Settings, directories: Option<&Directories>) -> Option<Barrier> {
+pub fn barrier(settings: &Config, directories: Option<&Directories>) -> Option<Barrier> {
     let directories = directories
         .filter(|_| crate::primary::runs_on_all_nodes(settings))?
         .clone();

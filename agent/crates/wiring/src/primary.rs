@@ -7,7 +7,7 @@ use std::time::Duration;
 use basic_agent_api_types::candidacy::{
     ConditionKind, Duty, NodeCondition, Rank, Symptom, candidacy,
 };
-use basic_agent_config::{Config, HostPort, RunOn, Settings};
+use basic_agent_config::{Config, HostPort, RunOn};
 use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
@@ -50,7 +50,7 @@ pub fn settings(config: &Config, node: &str) -> Option<basic_primary::Config> {
 }
 
 /// Like [`settings`], or settings without a database if the app needs a writer that no database chooses.
-fn settings_for(settings: &Settings, node: &str) -> Option<basic_primary::Config> {
+fn settings_for(settings: &Config, node: &str) -> Option<basic_primary::Config> {
     let needs_writer = settings.needs_writer() || settings.redis.is_some();
     let database = &settings.database;
     let mut own = if database.is_primary() {
@@ -69,7 +69,7 @@ fn settings_for(settings: &Settings, node: &str) -> Option<basic_primary::Config
 }
 
 /// Whether the app or one of its services also runs on the standbys.
-pub(crate) fn runs_on_all_nodes(settings: &Settings) -> bool {
+pub(crate) fn runs_on_all_nodes(settings: &Config) -> bool {
     settings.run_on != RunOn::Writer
         || settings
             .services
@@ -92,7 +92,7 @@ pub struct OpenedPrimary {
 impl OpenedPrimary {
     /// `None` unless the topology is `primary`, or the app needs a writer that no database chooses.
     pub fn new(
-        settings: &Settings,
+        settings: &Config,
         conditions: &Conditions,
         rpc: &Rpc,
         voter: Voter,
@@ -105,7 +105,7 @@ impl OpenedPrimary {
     /// The server of `[databases.NAME]`. `settings` are those in which it is `[database]`.
     pub(crate) fn further(
         name: &str,
-        settings: &Settings,
+        settings: &Config,
         conditions: &Conditions,
         rpc: &Rpc,
         voter: Voter,
@@ -122,7 +122,7 @@ impl OpenedPrimary {
 
     fn with_methods(
         [method, clients_method]: [&'static str; 2],
-        settings: &Settings,
+        settings: &Config,
         conditions: &Conditions,
         rpc: &Rpc,
         voter: Voter,

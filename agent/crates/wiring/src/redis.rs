@@ -8,7 +8,7 @@ use basic_agent_api_types::candidacy::ConditionKind;
 use basic_agent_api_types::candidacy::{Duty, Rank};
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::finding::{Finding, Kind, Severity};
-use basic_agent_config::{RedisConfig, Settings};
+use basic_agent_config::{Config, RedisConfig};
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
@@ -60,7 +60,7 @@ impl RedisNode {
     ///
     /// # Errors
     /// If the stored record cannot be read.
-    pub fn open(settings: &Settings, parts: Parts) -> io::Result<(Self, BoxFuture<'static, ()>)> {
+    pub fn open(settings: &Config, parts: Parts) -> io::Result<(Self, BoxFuture<'static, ()>)> {
         let Parts {
             conditions,
             address,

@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
 use basic_agent_api_types::millis;
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_control::operations::apply::removed_names;
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
@@ -32,7 +32,7 @@ const ID_RANDOM_BITS: u32 = 20;
 /// # Errors
 /// If the stored record cannot be read.
 pub fn open(
-    settings: &Settings,
+    settings: &Config,
     cluster: &Cluster,
     rpc: &Rpc,
     records: Records,
@@ -155,7 +155,7 @@ async fn on_own_thread(voting: impl Future<Output = ()> + Send + 'static) {
 }
 
 /// The directories on whose disks a write depends.
-pub(crate) fn disks(settings: &Settings) -> Vec<PathBuf> {
+pub(crate) fn disks(settings: &Config) -> Vec<PathBuf> {
     let mut directories = vec![settings.node.data_dir.clone()];
     if let Some(server) = &settings.database.server {
         directories.extend([server.data_dir.clone(), server.data_dir.join("pg_wal")]);

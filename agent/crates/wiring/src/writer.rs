@@ -8,7 +8,7 @@ use basic_agent_api_types::candidacy::{ConditionKind, Duty};
 use basic_agent_api_types::database::DatabaseStatus;
 use basic_agent_api_types::finding::{Finding, Kind, Severity};
 use basic_agent_api_types::jobs::WriterStatus;
-use basic_agent_config::{RunOn, Settings};
+use basic_agent_config::{Config, RunOn};
 use basic_agent_control::conditions::Conditions;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
@@ -45,7 +45,7 @@ pub struct Writer {
 impl Writer {
     /// With `bare`, that chooses the writer even if there is a `database`. `redis` and `databases` follow the writer.
     pub fn new(
-        settings: &Settings,
+        settings: &Config,
         conditions: Conditions,
         database: Option<Database>,
         bare: Option<Primary>,

@@ -33,7 +33,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use basic_agent_api_types::deploy::{Deployment, DeploymentList};
-use basic_agent_config::{Loaded, Settings};
+use basic_agent_config::{Config, Loaded};
 use basic_agent_control::operations::AuditLog;
 use basic_agent_control::records::{RecordError, Records, Table};
 use basic_agent_control::rpc::Rpc;
@@ -56,7 +56,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// What deployments work with.
 pub struct Parts {
     /// The settings at startup.
-    pub settings: Settings,
+    pub settings: Config,
     /// `[deploy]` and `[app] dismiss` can be reloaded.
     pub loaded: watch::Receiver<Loaded>,
     /// Runs the machine, and gets this node its turns.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use basic_agent_compose::server::Server;
-use basic_agent_config::{Installation, Settings};
+use basic_agent_config::{Config, Installation};
 use basic_agent_host::signals::Validity;
 use basic_agent_inspect::names;
 use basic_os::paths;
@@ -65,7 +65,7 @@ struct Stamp {
 
 impl Places {
     /// `own_file` is the agent's configuration file. It blocks.
-    pub(super) fn new(settings: &Settings, own_file: Option<&Path>, unit: UnitFacts) -> Self {
+    pub(super) fn new(settings: &Config, own_file: Option<&Path>, unit: UnitFacts) -> Self {
         let installation = Installation::read(&settings.node.data_dir).unwrap_or_default();
         let compose = settings.compose.as_ref();
         let directory = settings.process.working_dir.clone().or(unit.directory);
@@ -196,7 +196,7 @@ impl Stamp {
 }
 
 /// `--detect` names each file of code that lies beside data with a pattern such as `/shop.py`.
-pub(super) fn exempted(settings: &Settings, validity: &mut Validity) -> Vec<PathBuf> {
+pub(super) fn exempted(settings: &Config, validity: &mut Validity) -> Vec<PathBuf> {
     let names = settings
         .directories
         .ignore

@@ -27,7 +27,7 @@ use std::{fmt, io};
 
 use basic_agent_api_types::finding::Finding;
 use basic_agent_config::PublicConfig;
-use basic_agent_config::{ForwardedPort, Settings, StoreSettings};
+use basic_agent_config::{Config, ForwardedPort, StoreSettings};
 use basic_agent_control::checks;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::os::addresses;
@@ -144,7 +144,7 @@ enum Route {
 
 impl Forwarder {
     /// Nothing is bound before [`Forwarder::run`].
-    pub fn new(settings: &Settings, parts: Parts) -> Arc<Self> {
+    pub fn new(settings: &Config, parts: Parts) -> Arc<Self> {
         let mut ports = Vec::new();
         for service in parts.supervisor.all() {
             let own = match settings.services.get(&service.name) {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_api_types::autopilot::Phase;
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_inspect::site::watch::SiteWatch;
 use basic_agent_rollout::responses::Responses;
 use basic_os::paths;
@@ -30,7 +30,7 @@ const UNWATCHED_AFTER: Duration = Duration::from_secs(5);
 const READ_MAX: u64 = 1 << 20;
 
 /// Whether the site's visitors pass by the proxy.
-pub fn is_needed(settings: &Settings) -> bool {
+pub fn is_needed(settings: &Config) -> bool {
     settings.public.is_passthrough()
         || settings
             .forwarded_ports()
@@ -38,7 +38,7 @@ pub fn is_needed(settings: &Settings) -> bool {
 }
 
 /// Never returns.
-pub async fn run(settings: Settings, supervisor: Arc<Supervisor>, site: Arc<SiteWatch>) {
+pub async fn run(settings: Config, supervisor: Arc<Supervisor>, site: Arc<SiteWatch>) {
     let context = &supervisor.context;
     let mut watched = context.watched.subscribe();
     let count = |responses| {

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_os::{account, paths};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
@@ -35,7 +35,7 @@ struct Directory {
 impl HostFacts {
     /// It fails if the app's account, working directory or file of variables is missing.
     pub(super) async fn gather(
-        settings: &Settings,
+        settings: &Config,
         site_files: BTreeSet<PathBuf>,
     ) -> io::Result<Self> {
         let named = settings.directories.paths.clone();

@@ -23,7 +23,7 @@ use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::public::{Proof, ProofList};
 use basic_agent_api_types::rfc3339;
 use basic_agent_backup::service::Flusher;
-use basic_agent_config::{Loaded, Settings, WITNESS_LABEL};
+use basic_agent_config::{Config, Loaded, WITNESS_LABEL};
 use basic_agent_control::conditions::{Conditions, Observer};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::{RecordError, Records, Table};
@@ -406,7 +406,7 @@ impl Proofs {
         self.parts.writer.hand_over(node).await
     }
 
-    async fn host_facts(&self, settings: &Settings) -> Result<HostFacts, String> {
+    async fn host_facts(&self, settings: &Config) -> Result<HostFacts, String> {
         let site_files = self.parts.site.digests_now().await.into_keys().collect();
         let facts = HostFacts::gather(settings, site_files).await;
         facts.map_err(|error| format!("a command cannot be run as the app: {error}"))
@@ -426,7 +426,7 @@ impl Proofs {
             .collect()
     }
 
-    fn settings(&self) -> Settings {
+    fn settings(&self) -> Config {
         self.parts.settings.borrow().config.clone()
     }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use basic_agent_config::{AppUrl, Settings};
+use basic_agent_config::{AppUrl, Config};
 use basic_agent_control::os::addresses;
 use basic_agent_observe::logs;
 use basic_agent_wiring::settings;
@@ -37,13 +37,13 @@ pub(crate) struct Page {
 
 /// A way to the site.
 pub(crate) struct Visitor<'a> {
-    settings: &'a Settings,
+    settings: &'a Config,
     target: Target,
 }
 
 impl<'a> Visitor<'a> {
     /// It reaches this node's `app`, even while the proxies keep other requests waiting.
-    pub(crate) fn of_app(settings: &'a Settings, app: &Target) -> Self {
+    pub(crate) fn of_app(settings: &'a Config, app: &Target) -> Self {
         Self {
             settings,
             target: app.clone(),
@@ -51,7 +51,7 @@ impl<'a> Visitor<'a> {
     }
 
     /// Surveys the site where visitors enter this node.
-    pub(super) async fn survey_public(settings: &'a Settings) -> Result<(Self, Vec<Page>), String> {
+    pub(super) async fn survey_public(settings: &'a Config) -> Result<(Self, Vec<Page>), String> {
         // A server that demands a client's certificate gives this one no response.
         if let Some(visitor) = Self::of_passed_port(settings)
             && let Ok(pages) = visitor.survey().await
@@ -64,7 +64,7 @@ impl<'a> Visitor<'a> {
     }
 
     /// Passthrough leaves loopback alone, so it uses the host's own address.
-    fn of_passed_port(settings: &'a Settings) -> Option<Self> {
+    fn of_passed_port(settings: &'a Config) -> Option<Self> {
         let port = [443, 80]
             .into_iter()
             .find(|port| settings.public.web_ports.contains(port))?;
@@ -79,7 +79,7 @@ impl<'a> Visitor<'a> {
     }
 
     /// At the site's own port, or else at the proxy's.
-    fn of_public_port(settings: &'a Settings) -> Result<Self, String> {
+    fn of_public_port(settings: &'a Config) -> Result<Self, String> {
         let own = settings.app.url.host_port().map(|it| it.port());
         let is_tls = matches!(settings.app.url, AppUrl::Https(_));
         let mut forwarded = settings.forwarded_ports();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_api_types::autopilot::{Phase, ServiceProcess};
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::pages::Visitor;
@@ -124,7 +124,7 @@ impl Proofs {
 
     async fn check_app(
         &self,
-        settings: &Settings,
+        settings: &Config,
         baseline: &Baseline,
         before: &[ServiceProcess],
     ) -> Result<(), Vec<String>> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_api_types::autopilot::{Phase, ServiceKind};
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -75,7 +75,7 @@ impl Supervisor {
         while running.next().await.is_some() {}
     }
 
-    pub(crate) fn changes(&self, settings: &Settings) -> Changes {
+    pub(crate) fn changes(&self, settings: &Config) -> Changes {
         let context = &self.context;
         let services = settings
             .services
@@ -153,7 +153,7 @@ impl Supervisor {
     /// See [`Service::set_health`].
     pub(crate) async fn set_health_checks(
         &self,
-        settings: &Settings,
+        settings: &Config,
         must_pass: bool,
     ) -> Result<(), String> {
         for service in self.services() {

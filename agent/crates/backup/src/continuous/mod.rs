@@ -45,7 +45,7 @@ use std::time::{Duration, Instant};
 
 use basic_agent_api_types::autopilot::RestorableSpan;
 use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_config::{Config, Loaded, Settings};
+use basic_agent_config::{Config, Loaded};
 use basic_agent_control::records::Records;
 use basic_directories::Directories;
 use basic_primary::Primary;
@@ -140,7 +140,7 @@ struct Lag {
 
 impl Continuous {
     /// `None` without `[backup] continuous`.
-    pub(crate) fn open(settings: &Settings, place: &Arc<Place>, node: &Node) -> Option<Arc<Self>> {
+    pub(crate) fn open(settings: &Config, place: &Arc<Place>, node: &Node) -> Option<Arc<Self>> {
         let offsite = &settings.offsite;
         let primary = node.primary.clone().filter(|_| offsite.continuous)?;
         let records = node.records.clone();

@@ -103,7 +103,7 @@ impl Drills {
     /// Makes later drills use these settings.
     pub(crate) fn follow_settings(
         &self,
-        settings: &basic_agent_config::Settings,
+        settings: &basic_agent_config::Config,
         backups: Option<Arc<Backups>>,
     ) {
         self.follow(Plan::of(settings), settings, &settings.offsite, backups);

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use basic_agent_config::{Config, OffsiteConfig, Settings, StorageUrl};
+use basic_agent_config::{Config, OffsiteConfig, StorageUrl};
 use basic_os::paths::{self, Intent};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -98,7 +98,7 @@ impl Plan {
     }
 
     /// Like [`Plan::new`], with the further servers.
-    pub(super) fn of(settings: &Settings) -> Self {
+    pub(super) fn of(settings: &Config) -> Self {
         let further = settings.further_databases().filter_map(|(name, own)| {
             let database = PlannedDatabase::of(&own)?;
             Some((

@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use basic_agent_config::{Config, Printable, Settings, Sources};
+use basic_agent_config::{Config, Printable, Sources};
 use basic_agent_wiring::primary;
 use basic_primary::Replay;
 use jiff::Timestamp;
@@ -24,7 +24,7 @@ pub struct PointInTime {
     pub time: Timestamp,
     /// The time that the operator has named. Without one, each database is restored to its own newest moment.
     wanted: Option<Timestamp>,
-    pub(super) settings: Settings,
+    pub(super) settings: Config,
     location: Location,
     storage: Storage,
 }
@@ -183,7 +183,7 @@ impl Target<'_> {
     async fn replay(
         &mut self,
         name: Option<&str>,
-        settings: &Settings,
+        settings: &Config,
         scratch: &Path,
     ) -> Result<Replay, Error> {
         if let Self::Cluster(cluster) = self

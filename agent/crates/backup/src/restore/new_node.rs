@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_api_types::Attribution;
 use basic_agent_client::Client;
-use basic_agent_config::{HttpUrl, Printable, Settings};
+use basic_agent_config::{Config, HttpUrl, Printable};
 use basic_agent_wiring::primary;
 use basic_directories::ReplayedFiles;
 use basic_primary::Replay;
@@ -40,7 +40,7 @@ impl Recovery {
     /// false, and does nothing, if there is no moment to restore.
     pub async fn replay(
         &self,
-        settings: &Settings,
+        settings: &Config,
         remainder: &Remainder,
         output: &mut dyn Console,
     ) -> Result<bool, Error> {
@@ -213,7 +213,7 @@ impl Remainder {
 }
 
 /// A replay whose result can become this node's data: beside a server's directory, and otherwise in `scratch`.
-pub(crate) async fn begin_replay(settings: &Settings, scratch: &Path) -> Result<Replay, Failure> {
+pub(crate) async fn begin_replay(settings: &Config, scratch: &Path) -> Result<Replay, Failure> {
     let server = settings.database.server.as_ref();
     let replay = match server.and_then(|_| primary::settings(settings, "")) {
         Some(server) => Replay::beside(server).await,

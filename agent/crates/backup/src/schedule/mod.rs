@@ -14,7 +14,7 @@ use std::{fmt, io};
 
 use basic_agent_api_types::autopilot::{BackupFailure, BackupReport, BackupSchedule, KeptBackup};
 use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_config::{BackupConfig, Config, Loaded, Settings};
+use basic_agent_config::{BackupConfig, Config, Loaded};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::records::Records;
 use basic_agent_http::retry::RetryPolicy;
@@ -113,7 +113,7 @@ impl Destination {
 
 impl Backups {
     pub(crate) fn open(
-        settings: &Settings,
+        settings: &Config,
         place: Arc<Place>,
         node: &Node,
         continuous: Option<Arc<Continuous>>,

@@ -5,7 +5,7 @@ use std::io::{self, BufReader, BufWriter, Seek as _};
 use std::time::SystemTime;
 use std::time::{Duration, Instant};
 
-use basic_agent_config::{Settings, VERSION_FILE_NAME};
+use basic_agent_config::{Config, VERSION_FILE_NAME};
 use basic_directories::{Directories, Mirror, ReplayedFiles, Selection};
 use basic_os::atomic;
 use jiff::Timestamp;
@@ -42,7 +42,7 @@ pub(super) struct Follower {
     files: StandbyFiles,
     origin: Origin,
     /// The settings of the node after its promotion.
-    settings: Settings,
+    settings: Config,
     progress: watch::Sender<Progress>,
     /// It is opened again after a failure, which reads new credentials.
     storage: Option<Storage>,
@@ -67,7 +67,7 @@ impl Follower {
     pub(super) fn new(
         files: StandbyFiles,
         origin: Origin,
-        settings: Settings,
+        settings: Config,
         directories: Option<Directories>,
         code: Box<dyn Follow>,
         progress: watch::Sender<Progress>,

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Seek as _};
 use std::path::Path;
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_primary::{LogCursor, Replay};
 use jiff::Timestamp;
 use tracing::info;
@@ -36,7 +36,7 @@ impl Download {
     pub(super) async fn of(
         run: &Run,
         storage: &Storage,
-        settings: &Settings,
+        settings: &Config,
         scratch: &Path,
     ) -> Result<Self, Failure> {
         let mut new = None;
@@ -98,13 +98,13 @@ impl Download {
 pub(super) struct FurtherReplica {
     pub(super) name: String,
     /// The settings in which it is `[database]`.
-    settings: Settings,
+    settings: Config,
     pub(super) replica: Option<Replica>,
 }
 
 impl FurtherReplica {
-    pub(super) fn all(settings: &Settings) -> Vec<Self> {
-        let new = |(name, settings): (&str, Settings)| Self {
+    pub(super) fn all(settings: &Config) -> Vec<Self> {
+        let new = |(name, settings): (&str, Config)| Self {
             name: name.to_owned(),
             settings,
             replica: None,

@@ -27,7 +27,7 @@ use basic_agent_backup::DATABASE_TIMEOUT;
 use basic_agent_compose::Compose;
 use basic_agent_compose::server::Server;
 use basic_agent_config::durations::parse_duration;
-use basic_agent_config::{Config, Environment, Loaded, Settings, Sources};
+use basic_agent_config::{Config, Environment, Loaded, Sources};
 use basic_agent_setup::systemd::service;
 use basic_agent_wiring::database::settings;
 use basic_agent_wiring::primary;
@@ -229,7 +229,7 @@ impl Database {
     }
 
     /// The settings in which the server of `--name` is `[database]`.
-    fn select(&self, loaded: &Loaded) -> Result<Settings, CliError> {
+    fn select(&self, loaded: &Loaded) -> Result<Config, CliError> {
         let settings = loaded.config.clone();
         let Some(name) = &self.name else {
             return Ok(settings);
@@ -519,7 +519,7 @@ fn shell(config: &Config, arguments: &[String]) -> Result<(), CliError> {
 }
 
 /// Makes the data of a project's further servers that of plain servers, before it moves back to their containers.
-fn release_further_servers(node: &Settings) -> Result<(), CliError> {
+fn release_further_servers(node: &Config) -> Result<(), CliError> {
     for (name, own) in node.further_databases() {
         // An interrupted attempt may have moved the data already.
         let is_managed = Server::further(node, name).is_some_and(|it| it.data_dir.exists());

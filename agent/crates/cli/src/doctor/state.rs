@@ -1,7 +1,7 @@
 //! Looks for state of the app that no setting covers.
 
 use basic_agent_api_types::finding::Finding;
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_inspect::app::Hidden;
 use basic_agent_inspect::coverage::{Inspector, is_dismissed};
 
@@ -11,7 +11,7 @@ use super::{Subject, blocking};
 const NAME: &str = "app's state";
 
 /// Inspects the app with this user's permissions. A running agent also remembers what it has seen earlier.
-pub(super) async fn examine(subject: &Subject, settings: &Settings) -> Vec<Check> {
+pub(super) async fn examine(subject: &Subject, settings: &Config) -> Vec<Check> {
     if subject.config.node.is_witness() {
         return Vec::new();
     }

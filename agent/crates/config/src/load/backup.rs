@@ -8,7 +8,7 @@ use crate::autopilot::BackupConfig;
 use crate::offsite::OffsiteConfig;
 use crate::problem::ConfigErrors;
 use crate::schema::backup as keys;
-use crate::settings::Settings;
+use crate::settings::Config;
 use crate::sources::Sources;
 
 const DRILL_INTERVAL: Duration = Duration::from_secs(7 * 86_400);
@@ -90,8 +90,8 @@ impl Reader {
     }
 
     /// A continuous backup needs a place, and one writer whose log orders all commits.
-    pub(super) fn check_continuous(&mut self, settings: &Settings) {
-        let Settings {
+    pub(super) fn check_continuous(&mut self, settings: &Config) {
+        let Config {
             database, offsite, ..
         } = settings;
         let is_primary = database.is_primary();

@@ -9,7 +9,7 @@ use crate::origin::Origin;
 use crate::problem::Problem;
 use crate::schema::stores as keys;
 use crate::value::ValueError;
-use crate::{Settings, StoreSettings};
+use crate::{Config, StoreSettings};
 
 impl Reader {
     pub(super) fn stores(&mut self) -> BTreeMap<String, StoreSettings> {
@@ -19,7 +19,7 @@ impl Reader {
     }
 
     /// The tunnel names a store only by its port. If the site had that port too, its visitors would reach the store.
-    pub(super) fn check_stores(&mut self, settings: &Settings) {
+    pub(super) fn check_stores(&mut self, settings: &Config) {
         let mut taken = settings.public_ports();
         taken.extend(settings.forwarded_ports().map(|own| own.port));
         taken.extend(settings.redis.iter().map(|redis| redis.url.port));

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use basic_agent_config::{Installation, Settings};
+use basic_agent_config::{Config, Installation};
 use basic_agent_host::files::PathFacts as _;
 use basic_os::paths::Intent;
 
@@ -23,7 +23,7 @@ pub(crate) struct Covered {
 }
 
 impl Covered {
-    pub(crate) fn new(settings: &Settings, installation: &Installation) -> Self {
+    pub(crate) fn new(settings: &Config, installation: &Installation) -> Self {
         let directories = settings.directories.paths.values().map(PathBuf::as_path);
         let mut stores = Vec::from_iter(directories.clone().map(|it| (it, "[app] directories")));
         stores.extend(

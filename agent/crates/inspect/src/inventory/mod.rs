@@ -36,7 +36,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use basic_agent_api_types::inspection::{InventoryClass as Class, InventoryEntry as Entry};
-use basic_agent_config::{Installation, Settings};
+use basic_agent_config::{Config, Installation};
 use basic_agent_host::files::PathFacts as _;
 use tracing::{debug, warn};
 
@@ -89,7 +89,7 @@ pub struct Inventory {
 
 impl Inventory {
     /// With what an earlier run of the agent has noted.
-    pub fn open(settings: &Settings, installation: &Installation) -> Self {
+    pub fn open(settings: &Config, installation: &Installation) -> Self {
         let data_dir = settings.node.data_dir.clone();
         let saved = Ledger::read(&data_dir.join(FILE)).unwrap_or_else(|error| {
             warn!(%error, "cannot read the earlier notes about the app's files; starting anew");

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_wiring::ownership::NamedAccess;
 use basic_os::{account, paths};
 use serde::{Deserialize, Serialize};
@@ -42,7 +42,7 @@ pub struct SiteFile {
 }
 
 impl SiteFiles {
-    pub fn gather(configuration: &Configuration, settings: &Settings) -> io::Result<Self> {
+    pub fn gather(configuration: &Configuration, settings: &Config) -> io::Result<Self> {
         if let Some(error) = configuration.read.errors.first() {
             return Err(io::Error::other(error.clone()));
         }
@@ -100,7 +100,7 @@ impl SiteFiles {
 }
 
 /// Whether the app's URL leads to this site, or this site to the app.
-pub fn leads_to_app(hosted: &HostedSite, settings: &Settings) -> bool {
+pub fn leads_to_app(hosted: &HostedSite, settings: &Config) -> bool {
     let site = &hosted.site;
     let app = super::listeners::address_of(&settings.app.url);
     let port = settings.app.url.host_port().map(|it| it.port());
@@ -118,7 +118,7 @@ pub(crate) fn is_store(path: &Path) -> bool {
     path == Path::new(certbot::DIRECTORY) || path.ends_with("share/caddy")
 }
 
-fn roots(sites: &[&HostedSite], settings: &Settings) -> BTreeMap<PathBuf, String> {
+fn roots(sites: &[&HostedSite], settings: &Config) -> BTreeMap<PathBuf, String> {
     let is_local = |path: &&PathBuf| {
         path.is_dir()
             && !PLACEHOLDER_ROOTS.iter().any(|it| *path == Path::new(it))
@@ -140,7 +140,7 @@ fn roots(sites: &[&HostedSite], settings: &Settings) -> BTreeMap<PathBuf, String
     sites.iter().flat_map(of_site).collect()
 }
 
-fn stores(settings: &Settings) -> io::Result<BTreeMap<PathBuf, String>> {
+fn stores(settings: &Config) -> io::Result<BTreeMap<PathBuf, String>> {
     let owned = |path: &PathBuf| {
         let user = paths::metadata(path)?.uid();
         Ok((

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use basic_agent_api_types::public::AddressStatus;
 use basic_agent_compose::engine::Container;
 use basic_agent_compose::project::Project;
-use basic_agent_config::{AppUrl, RunOn, Settings};
+use basic_agent_config::{AppUrl, Config, RunOn};
 use basic_agent_host::process::Process;
 use basic_agent_host::sockets::{Address, EPHEMERAL_MIN, Socket};
 
@@ -50,7 +50,7 @@ impl Owner {
         }
     }
 
-    pub fn runs_on_all(&self, settings: &Settings) -> bool {
+    pub fn runs_on_all(&self, settings: &Config) -> bool {
         let run_on = match self {
             Self::App => Some(settings.run_on),
             Self::Service(name) => settings.services.get(name).map(|it| it.run_on),
@@ -58,7 +58,7 @@ impl Owner {
         run_on == Some(RunOn::All)
     }
 
-    pub fn container<'a>(&self, settings: &'a Settings) -> Option<&'a str> {
+    pub fn container<'a>(&self, settings: &'a Config) -> Option<&'a str> {
         match self {
             Self::App => settings.compose.as_ref()?.app.as_deref(),
             Self::Service(name) => settings.services.get(name)?.container(),
@@ -105,7 +105,7 @@ impl Listener {
     /// A network or the engine may choose the address that a file leaves out, so that is taken from the `running` containers.
     pub(crate) fn of_project(
         project: &Project,
-        settings: &Settings,
+        settings: &Config,
         running: &[(String, Container)],
     ) -> Vec<Self> {
         let services = settings.services.keys().cloned().map(Owner::Service);
@@ -160,7 +160,7 @@ pub fn address_of(url: &AppUrl) -> Option<Address> {
 
 /// The ports that clients on other hosts can use. `server` is the host's web server, if it has one. No IO.
 pub fn addresses(
-    settings: &Settings,
+    settings: &Config,
     listeners: &[Listener],
     server: Option<&Configuration>,
 ) -> Vec<SiteAddress> {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 
 use super::configuration::Configuration;
 use super::firewall::{Family, Firewall};
@@ -25,7 +25,7 @@ pub struct Opening {
 
 /// Whether the proxy's own port leads around the web server or the firewall.
 pub fn of_proxy(
-    settings: &Settings,
+    settings: &Config,
     server: Option<&Configuration>,
     firewall: &Firewall,
 ) -> Option<Opening> {
@@ -73,7 +73,7 @@ pub fn of_proxy(
 }
 
 /// A rule that admits only some clients, of a site that passes its requests to the app's own address.
-fn bypassed_rule<'a>(settings: &Settings, server: &'a Configuration) -> Option<&'a Directive> {
+fn bypassed_rule<'a>(settings: &Config, server: &'a Configuration) -> Option<&'a Directive> {
     let app = address_of(&settings.app.url)?;
     let fronts = server.sites.iter().filter(|hosted| {
         hosted
@@ -100,7 +100,7 @@ fn bypassed_rule<'a>(settings: &Settings, server: &'a Configuration) -> Option<&
 
 /// The site's ports that a rule has limited, and that are open here. `elsewhere` are those that other hosts limit.
 pub fn of_ports(
-    settings: &Settings,
+    settings: &Config,
     firewall: &Firewall,
     listeners: &[Listener],
     elsewhere: &BTreeSet<u16>,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_wiring::named_file::{self, NamedFile};
 use basic_agent_wiring::ownership::NamedAccess;
 use basic_os::paths;
@@ -59,7 +59,7 @@ struct Named {
 
 impl Renewal {
     /// What this host lacks too is left out, because no other host would be worse for it.
-    pub(super) fn gather(settings: &Settings) -> io::Result<Self> {
+    pub(super) fn gather(settings: &Config) -> io::Result<Self> {
         let named = Named::read(settings)?;
         let is_local = |path: &Path| {
             path.is_absolute()
@@ -91,12 +91,12 @@ impl Renewal {
     }
 
     /// The hooks' programs and the credentials, wherever they are.
-    pub fn named_files(settings: &Settings) -> io::Result<BTreeSet<PathBuf>> {
+    pub fn named_files(settings: &Config) -> io::Result<BTreeSet<PathBuf>> {
         Ok(Named::read(settings)?.files())
     }
 
     /// The paths whose change can change the result of [`Self::gather`], which also reports any error.
-    pub(super) fn sources(settings: &Settings) -> Vec<PathBuf> {
+    pub(super) fn sources(settings: &Config) -> Vec<PathBuf> {
         Named::read(settings).map_or(Vec::new(), |named| {
             named.files().into_iter().chain(named.sources).collect()
         })
@@ -104,7 +104,7 @@ impl Renewal {
 }
 
 impl Named {
-    fn read(settings: &Settings) -> io::Result<Self> {
+    fn read(settings: &Config) -> io::Result<Self> {
         let mut this = Self::default();
         let directories = &settings.directories.paths;
         let certbot = Path::new(certbot::DIRECTORY);
@@ -189,7 +189,7 @@ impl Named {
 }
 
 /// The files in the replicated directories with which a client can change the site's DNS records, or order certificates.
-pub fn replicated_credentials(settings: &Settings) -> io::Result<Vec<PathBuf>> {
+pub fn replicated_credentials(settings: &Config) -> io::Result<Vec<PathBuf>> {
     let directories = &settings.directories.paths;
     let mut files = Vec::from_iter(Named::read(settings)?.credentials);
     files.extend(matching(

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_os::program::Program;
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +36,7 @@ pub struct Rules {
 
 impl Rules {
     /// `None` unless this node passes ports through.
-    pub fn of(settings: &Settings) -> Option<Self> {
+    pub fn of(settings: &Config) -> Option<Self> {
         let public = &settings.public;
         let ipv4 = settings.diverted_ports();
         let ipv6 = ipv4

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use basic_agent_config::{Settings, WebServerKind};
+use basic_agent_config::{Config, WebServerKind};
 use basic_agent_host::process::Process;
 use basic_agent_host::sockets::tcp_listeners;
 use basic_os::process::is_executable;
@@ -28,7 +28,7 @@ pub struct WebServer {
 
 impl WebServer {
     /// The one that the settings name.
-    pub fn of(settings: &Settings) -> Option<Self> {
+    pub fn of(settings: &Config) -> Option<Self> {
         let server = settings.public.server.as_ref()?;
         Some(Self {
             kind: server.kind,
@@ -64,7 +64,7 @@ impl WebServer {
     }
 
     /// For passthrough: the one that has port 80 or 443, or else one that leads other hosts' clients to the app.
-    pub fn in_front_of(settings: &Settings) -> Result<Option<Self>> {
+    pub fn in_front_of(settings: &Config) -> Result<Option<Self>> {
         let open = tcp_listeners().filter(|(address, _)| !address.ip().is_loopback());
         let mut holders = holders(&Vec::from_iter(open.map(|(address, _)| address.port())));
         holders.sort_by_key(|(port, _)| (*port != HTTPS, *port != HTTP));
@@ -229,7 +229,7 @@ pub const CERTBOT_TIMERS: [&str; 3] = [
 ];
 
 /// Whether a unit is the web server's or certbot's, and so no part of the app whose writes are watched.
-pub fn is_infrastructure(unit: &str, settings: &Settings) -> bool {
+pub fn is_infrastructure(unit: &str, settings: &Config) -> bool {
     let server = settings.public.server.as_ref();
     CERTBOT_TIMERS.contains(&unit)
         || server.is_some_and(|it| it.kind == WebServerKind::Caddy && it.unit == unit)

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use basic_agent_config::Config;
 use basic_agent_config::Installation;
-use basic_agent_config::Settings;
 use basic_agent_host::signals::Validity;
 use basic_agent_inspect::names;
 use basic_agent_inspect::roots::{entries, matching};
@@ -69,7 +69,7 @@ impl Description {
         Self::read(other.places.clone())
     }
 
-    pub(crate) fn of(settings: &Settings) -> Result<Self> {
+    pub(crate) fn of(settings: &Config) -> Result<Self> {
         Self::read(Places::find(settings)?)
     }
 
@@ -128,7 +128,7 @@ impl Description {
 
 impl Places {
     /// The app's own code and settings are left out, because its fingerprint compares those.
-    pub(super) fn find(settings: &Settings) -> Result<Self> {
+    pub(super) fn find(settings: &Config) -> Result<Self> {
         let data_dir = &settings.node.data_dir;
         let installation = Installation::read(data_dir).map_err(about(data_dir))?;
         let programs = Programs::find(settings)?;

@@ -23,7 +23,7 @@ use std::time::Duration;
 use basic_agent_api_types::candidacy::ConditionKind;
 use basic_agent_api_types::finding::Finding;
 use basic_agent_compose::Compose;
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_control::conditions::Observer;
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_membership::Cluster;
@@ -400,7 +400,7 @@ impl Mirror {
         self.parts.settings.borrow().config.mirror
     }
 
-    fn settings(&self) -> Settings {
+    fn settings(&self) -> Config {
         self.parts.settings()
     }
 

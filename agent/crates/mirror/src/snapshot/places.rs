@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use basic_agent_compose::Compose;
-use basic_agent_config::{Installation, Settings};
+use basic_agent_config::{Config, Installation};
 use basic_agent_inspect::names;
 use basic_agent_inspect::roots::matching;
 use basic_agent_inspect::site::configuration::Configuration;
@@ -89,7 +89,7 @@ impl Scope {
     /// about the app than the host on which that was examined.
     pub(crate) fn find(
         store: &Store,
-        settings: &Settings,
+        settings: &Config,
         compose: Option<&Compose>,
         previous: Option<&Self>,
     ) -> Result<(Self, Vec<String>)> {
@@ -235,7 +235,7 @@ impl Finder {
         Ok(())
     }
 
-    fn add_compose_project(&mut self, compose: &Compose, settings: &Settings) -> Result<()> {
+    fn add_compose_project(&mut self, compose: &Compose, settings: &Config) -> Result<()> {
         let project = ask_engine(compose.project())?;
         let directory = &compose.config.directory;
         self.add_working_directory(directory, settings)?;
@@ -269,7 +269,7 @@ impl Finder {
     }
 
     /// A home or `/opt` has other people's files too, so an operator must choose from it.
-    fn add_working_directory(&mut self, path: &Path, settings: &Settings) -> Result<()> {
+    fn add_working_directory(&mut self, path: &Path, settings: &Config) -> Result<()> {
         if !names::is_shared(path) || path == Path::new("/var/www") {
             return self.add_project(path);
         }
@@ -351,7 +351,7 @@ impl Finder {
 }
 
 /// The paths that the mirror neither reads nor writes on this host.
-pub(crate) fn protected(settings: &Settings) -> BTreeSet<PathBuf> {
+pub(crate) fn protected(settings: &Config) -> BTreeSet<PathBuf> {
     let mut given = programs::managed_paths(settings);
     given.extend(
         settings
@@ -375,7 +375,7 @@ pub(crate) fn protected(settings: &Settings) -> BTreeSet<PathBuf> {
 }
 
 /// The paths of the replicated data, as the settings spell them.
-pub(crate) fn data_paths(settings: &Settings) -> Vec<PathBuf> {
+pub(crate) fn data_paths(settings: &Config) -> Vec<PathBuf> {
     let mut paths = Vec::from_iter(settings.directories.paths.values().cloned());
     paths.push(settings.node.data_dir.clone());
     paths.extend(settings.database.sqlite_file().map(Path::to_path_buf));
@@ -389,7 +389,7 @@ pub(crate) fn data_paths(settings: &Settings) -> Vec<PathBuf> {
 }
 
 /// What `[app] ignore` names by its path in a replicated directory, as `--detect` does with the code beside the data.
-fn ignored_code(settings: &Settings) -> Vec<PathBuf> {
+fn ignored_code(settings: &Config) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for directory in settings
         .directories

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_control::os::resources::{DiskSpace, nearest_existing};
 use basic_os::atomic::directory_of;
 use bytesize::ByteSize;
@@ -28,7 +28,7 @@ struct Need {
 /// Tests the ways to and from each member. Returns what the cluster has said about itself.
 pub(super) fn cluster(
     contact: &Contact,
-    settings: &Settings,
+    settings: &Config,
     obstacles: &mut Obstacles,
     output: &mut dyn Operator,
 ) -> Result<Survey> {
@@ -76,7 +76,7 @@ pub(super) fn cluster(
 }
 
 /// Refuses a database server that could not follow the cluster's.
-pub(crate) fn version(settings: &Settings, clusters: Option<&str>) -> Result<()> {
+pub(crate) fn version(settings: &Config, clusters: Option<&str>) -> Result<()> {
     match block_on(reach::database_version(settings))??.zip(clusters) {
         Some((own, theirs)) if own != theirs => Err(crate::error::refuse(
             format!(
@@ -89,7 +89,7 @@ pub(crate) fn version(settings: &Settings, clusters: Option<&str>) -> Result<()>
 }
 
 /// Refuses disks without room for the cluster's data. This host's own data is set aside, and keeps its space.
-pub(crate) fn space(settings: &Settings, survey: &Survey, has_trial: bool) -> Result<()> {
+pub(crate) fn space(settings: &Config, survey: &Survey, has_trial: bool) -> Result<()> {
     let mut needs = Vec::new();
     let database_bytes = survey.database_bytes.unwrap_or(0);
     if let Some(server) = &settings.database.server {

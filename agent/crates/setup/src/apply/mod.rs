@@ -57,7 +57,7 @@ struct Planned {
     plan: Plan,
     node: NewNode,
     /// The settings before `--public` has changed them, with which the app is checked where it is now.
-    present: basic_agent_config::Settings,
+    present: basic_agent_config::Config,
     obstacles: crate::error::Obstacles,
     /// No decision about the app has failed.
     is_whole: bool,

@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_inspect::fetch;
 use basic_sql::{Report, State};
 
@@ -26,7 +26,7 @@ enum Progress {
 
 /// The agent was started at `began`. On the source, this returns once the data is the cluster's.
 pub(crate) fn wait(
-    settings: &Settings,
+    settings: &Config,
     name: &str,
     is_source: bool,
     began: SystemTime,

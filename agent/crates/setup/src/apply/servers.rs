@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basic_agent_compose::Compose;
 use basic_agent_compose::server::Server;
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_wiring::primary;
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ pub(crate) struct Requirements {
 }
 
 /// The servers that are installed on the host, by their tables in the settings.
-fn installed(settings: &Settings) -> BTreeMap<String, basic_primary::Config> {
+fn installed(settings: &Config) -> BTreeMap<String, basic_primary::Config> {
     let is_in_image = (settings.compose.as_ref()).is_some_and(|compose| compose.database.is_some());
     let has_first = settings.database.server.is_some() && !is_in_image;
     let first = has_first.then(|| ("database".to_owned(), settings.clone()));
@@ -30,7 +30,7 @@ fn installed(settings: &Settings) -> BTreeMap<String, basic_primary::Config> {
         .further_databases()
         .filter(|(name, _)| Server::further(settings, name).is_none())
         .map(|(name, own)| (format!("databases.{name}"), own));
-    let server = |(table, own): (String, Settings)| Some((table, primary::settings(&own, "")?));
+    let server = |(table, own): (String, Config)| Some((table, primary::settings(&own, "")?));
     first
         .into_iter()
         .chain(further)
@@ -39,7 +39,7 @@ fn installed(settings: &Settings) -> BTreeMap<String, basic_primary::Config> {
 }
 
 /// The versions of the further servers that run from images, by their tables in the settings.
-async fn image_versions(settings: &Settings) -> BTreeMap<String, std::io::Result<String>> {
+async fn image_versions(settings: &Config) -> BTreeMap<String, std::io::Result<String>> {
     let mut versions = BTreeMap::new();
     let Some(compose) = Compose::of(settings) else {
         return versions;
@@ -54,7 +54,7 @@ async fn image_versions(settings: &Settings) -> BTreeMap<String, std::io::Result
 }
 
 /// On a member: what each of its servers requires.
-pub(crate) async fn requirements(settings: &Settings) -> BTreeMap<String, Requirements> {
+pub(crate) async fn requirements(settings: &Config) -> BTreeMap<String, Requirements> {
     let mut all = BTreeMap::new();
     for (table, server) in installed(settings) {
         let requirements = Requirements {
@@ -75,7 +75,7 @@ pub(crate) async fn requirements(settings: &Settings) -> BTreeMap<String, Requir
 
 /// On a joining host that has copied its images: refuses a further server of another version than the cluster's.
 pub(crate) fn check_images(
-    settings: &Settings,
+    settings: &Config,
     clusters: &BTreeMap<String, Requirements>,
 ) -> Result<()> {
     for (table, own) in block_on(image_versions(settings))? {
@@ -89,7 +89,7 @@ pub(crate) fn check_images(
 
 /// On a joining host: refuses a server that could not run a copy of the cluster's.
 pub(super) fn check(
-    settings: &Settings,
+    settings: &Config,
     clusters: &BTreeMap<String, Requirements>,
     obstacles: &mut Obstacles,
     output: &mut dyn Operator,

@@ -7,7 +7,7 @@ use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::safety::Safety;
 use basic_agent_api_types::status::Status;
 use basic_agent_backup::restore::{Purpose, Recovery};
-use basic_agent_config::{ProbeMode, Settings};
+use basic_agent_config::{Config, ProbeMode};
 use basic_agent_inspect::fetch;
 use basic_agent_wiring::databases::advice_for;
 use basic_agent_wiring::primary;
@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The server of topology `primary` still runs, which the usual check would refuse.
 pub(crate) fn database(
-    settings: &Settings,
+    settings: &Config,
     is_first: bool,
     output: &mut dyn Operator,
 ) -> Result<(), Error> {
@@ -73,7 +73,7 @@ pub(crate) fn database(
 /// A failure undoes the set-up. So a recovery asks only for a ready agent: its services and jobs may fail until their
 /// settings name the new host, and [`recovered_site`] checks the site once the restored data is there to stay.
 pub(crate) fn service(
-    settings: &Settings,
+    settings: &Config,
     began: SystemTime,
     goal: Goal,
     known: &[Kind],
@@ -165,7 +165,7 @@ pub(crate) fn service(
 /// Waits for the site of a recovered node, whose app starts only once the agent is ready. Call it after the commit,
 /// because the restored data must stay even if this fails.
 pub(crate) fn recovered_site(
-    settings: &Settings,
+    settings: &Config,
     recovery: &Recovery,
     output: &mut dyn Operator,
 ) -> Result<()> {
@@ -263,7 +263,7 @@ pub(crate) fn further_activity(safety: Option<&Safety>, status: Option<&Status>)
 }
 
 /// The space in use on the disks that a copy fills.
-fn used_bytes(settings: &Settings) -> u64 {
+fn used_bytes(settings: &Config) -> u64 {
     let server = settings.database_servers().map(|it| it.data_dir.as_path());
     let directories = settings.directories.paths.values().map(|it| it.as_path());
     let places = directories
@@ -299,7 +299,7 @@ fn server_failure(status: &Status) -> Option<&basic_sql::Error> {
 }
 
 /// A health check may pass without the database, and may not go through the web server.
-fn site_trouble(client: &Client, settings: &Settings) -> Result<Option<String>> {
+fn site_trouble(client: &Client, settings: &Config) -> Result<Option<String>> {
     if let Some(trouble) = app_trouble(client, settings, false) {
         return Ok(Some(trouble));
     }
@@ -315,7 +315,7 @@ fn site_trouble(client: &Client, settings: &Settings) -> Result<Option<String>> 
     }
 }
 
-fn app_trouble(client: &Client, settings: &Settings, front_page_works: bool) -> Option<String> {
+fn app_trouble(client: &Client, settings: &Config, front_page_works: bool) -> Option<String> {
     let app = &settings.app;
     let health = match client.get(app.health.as_str()) {
         Ok(response) => response.status,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use toml_edit::DocumentMut;
 
 use super::edits::Edit;
@@ -32,7 +32,7 @@ pub(super) fn needs_new_sandbox(installed: &str, wanted: &str, has_jobs: bool) -
 }
 
 /// The plan's line for a change that restarts the agent.
-pub(super) fn with_agent(settings: &Settings) -> String {
+pub(super) fn with_agent(settings: &Config) -> String {
     let parts = [
         (settings.database.server.is_some(), "the database server"),
         (settings.redis.is_some(), "Redis"),

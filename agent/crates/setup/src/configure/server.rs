@@ -9,7 +9,7 @@
 
 use std::path::{Path, PathBuf};
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_host::sockets::Address;
 use basic_agent_wiring::databases::AWAITED_SOURCE_FILE;
 use basic_agent_wiring::primary;
@@ -243,7 +243,7 @@ fn sequence(parts: Parts) -> Vec<Entry> {
 }
 
 /// The takeover on another host than the source.
-fn fit(change: &Change, server: &NewServer, present: &Settings) -> Result<AddedServer> {
+fn fit(change: &Change, server: &NewServer, present: &Config) -> Result<AddedServer> {
     let name = &server.name;
     // The name comes from a peer, and becomes that of a directory.
     if !basic_agent_api_types::sinks::is_name(name) {
@@ -342,7 +342,7 @@ fn settings_files(command: &[String]) -> impl Iterator<Item = &Path> {
 }
 
 /// Whether the server of `[database]` is at this address.
-fn has_relay_at(own: &Settings, address: &Address) -> bool {
+fn has_relay_at(own: &Config, address: &Address) -> bool {
     match address {
         Address::Ip(address) => {
             let endpoint = own.database.endpoint();
@@ -354,16 +354,16 @@ fn has_relay_at(own: &Settings, address: &Address) -> bool {
 }
 
 /// The further server whose relay is at this address.
-fn name_at(settings: &Settings, address: &Address) -> Option<String> {
+fn name_at(settings: &Config, address: &Address) -> Option<String> {
     let mut servers = settings.further_databases();
     let found = servers.find(|(_, own)| has_relay_at(own, address));
     found.map(|(name, _)| name.to_owned())
 }
 
-fn marker(settings: &Settings, name: &str) -> PathBuf {
+fn marker(settings: &Config, name: &str) -> PathBuf {
     // The journal may be undone from another working directory.
     let data_dir = Path::new(crate::systemd::service::STATE_DIR).join(&settings.node.data_dir);
-    Settings::state_of_database(&data_dir, name).join(AWAITED_SOURCE_FILE)
+    Config::state_of_database(&data_dir, name).join(AWAITED_SOURCE_FILE)
 }
 
 /// The settings with the table, and the node that they describe.
@@ -375,7 +375,7 @@ fn with_edits(text: &str, table: &[Edit]) -> Result<(DocumentMut, NewNode)> {
 }
 
 /// The settings in which the named server is `[database]`, and those of its engine.
-fn server_of(node: &NewNode, name: &str) -> Result<(Settings, basic_primary::Config)> {
+fn server_of(node: &NewNode, name: &str) -> Result<(Config, basic_primary::Config)> {
     let further = node.settings.further_database(name).ok_or_else(unplanned)?;
     let mut config = primary::settings(&further, "").ok_or_else(unplanned)?;
     // The checks do not log in, and the password's file is not written yet.

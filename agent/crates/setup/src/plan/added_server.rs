@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_host::process::Process;
 use basic_agent_host::sockets::{self, Address};
 use basic_agent_inspect::service::{Server, Service};
@@ -82,7 +82,7 @@ impl Target {
 }
 
 /// Plans the takeover of the server whose data becomes the cluster's. Returns the name of its table too.
-pub(crate) fn source(target: &Target, settings: &Settings) -> Result<(String, AddedServer)> {
+pub(crate) fn source(target: &Target, settings: &Config) -> Result<(String, AddedServer)> {
     let address = &target.address;
     let servers = Server::all(&sockets::streams());
     let service = servers
@@ -132,7 +132,7 @@ pub(crate) fn source(target: &Target, settings: &Settings) -> Result<(String, Ad
 }
 
 /// Fits the source's `table` to this host, as `join` does.
-pub(crate) fn copy(name: &str, table: &[Edit], settings: &Settings) -> Result<AddedServer> {
+pub(crate) fn copy(name: &str, table: &[Edit], settings: &Config) -> Result<AddedServer> {
     let mut plan = empty_plan(settings)?;
     edits::apply(&mut plan.settings, table)?;
     databases::follow(&mut plan, &request(), AS_GIVEN).map_err(without_flags)?;
@@ -162,7 +162,7 @@ pub(crate) fn extensions(account: &AgentAccount) -> Result<BTreeSet<String>> {
     Ok(names)
 }
 
-fn empty_plan(settings: &Settings) -> Result<Plan> {
+fn empty_plan(settings: &Config) -> Result<Plan> {
     let data_dir = &settings.node.data_dir;
     let data_dir = std::path::absolute(data_dir).map_err(about(data_dir))?;
     Ok(Plan::empty(data_dir, true))

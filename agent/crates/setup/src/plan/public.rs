@@ -2,7 +2,7 @@
 //!
 //! Those decisions examine the app where it is now, so the settings change only afterwards.
 
-use basic_agent_config::{HttpUrl, Settings};
+use basic_agent_config::{Config, HttpUrl};
 use basic_agent_inspect::app::App;
 use basic_agent_wiring::choices::Choices;
 
@@ -116,7 +116,7 @@ fn followed(
     request: &Request,
     plan: &mut Plan,
     choices: &Choices,
-    settings: &Settings,
+    settings: &Config,
 ) -> Result<Option<(SiteFiles, Source)>> {
     let has_server = settings.public.server.is_some();
     if settings.public.is_passthrough() && !request.is_service {

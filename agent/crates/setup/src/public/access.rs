@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_host::sockets::has_ipv6;
 
 use super::configuration::Configuration;
@@ -81,7 +81,7 @@ pub(super) fn decide(
 }
 
 /// For a host that takes another's decisions, or has no `--public`. Returns the proxy's address if that must change.
-pub(crate) fn check(settings: &Settings, notes: &mut Vec<String>) -> Result<Option<String>> {
+pub(crate) fn check(settings: &Config, notes: &mut Vec<String>) -> Result<Option<String>> {
     // Without `--public`, a web server that the agent could not manage is no reason to refuse.
     let server = WebServer::on_public_ports()
         .ok()
@@ -114,7 +114,7 @@ pub(crate) fn check(settings: &Settings, notes: &mut Vec<String>) -> Result<Opti
 }
 
 /// The proxy's address on loopback, and the plan's note.
-fn closed_proxy(settings: &Settings, opening: &openings::Opening) -> (String, String) {
+fn closed_proxy(settings: &Config, opening: &openings::Opening) -> (String, String) {
     let listen = format!("127.0.0.1:{}", settings.proxy.listen.port());
     let note = format!(
         "the proxy listens on {listen} only. Otherwise {}. To open it all the same, add {} to [app] dismiss",

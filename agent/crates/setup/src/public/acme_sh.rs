@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_inspect::crontab::{self, Line, Task};
 use basic_agent_inspect::front::text::Text;
 use basic_agent_inspect::roots::{entries, matching};
@@ -33,7 +33,7 @@ const SHARED: [&str; 4] = [
 /// Returns the web server's files that acme.sh renews in the cluster from now on.
 pub(super) fn decide(
     decided: &mut Decided,
-    settings: &Settings,
+    settings: &Config,
     configuration: &Configuration,
 ) -> Result<BTreeSet<PathBuf>> {
     let lines = crontab::all();
@@ -132,7 +132,7 @@ pub(super) fn decide(
 }
 
 /// Comments out this host's crontab lines for the replicated home.
-pub(super) fn steps(settings: &Settings, source: Source) -> Vec<Step> {
+pub(super) fn steps(settings: &Config, source: Source) -> Vec<Step> {
     let Some((job, home)) = settings
         .jobs
         .get(ACME_SH)

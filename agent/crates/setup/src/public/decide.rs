@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
-use basic_agent_config::{ForwardedPort, Installation, Settings};
+use basic_agent_config::{Config, ForwardedPort, Installation};
 use basic_agent_host::sockets::Address;
 use basic_agent_inspect::app::Hidden;
 use basic_agent_inspect::coverage::Inspector;
@@ -43,7 +43,7 @@ pub(crate) struct Decided {
 
 /// What the host has now.
 pub(super) struct Present<'a> {
-    pub(super) settings: &'a Settings,
+    pub(super) settings: &'a Config,
     pub(super) listeners: Vec<Listener>,
     /// The addresses at which the app and its services accept connections, with their sockets in the file system.
     pub(super) addresses: Vec<Address>,
@@ -51,7 +51,7 @@ pub(super) struct Present<'a> {
 
 /// `file` is the configuration file of `settings`.
 pub(crate) fn decide(
-    settings: &Settings,
+    settings: &Config,
     installation: &Installation,
     file: DocumentMut,
 ) -> Result<Decided> {
@@ -168,7 +168,7 @@ pub(crate) fn first_address(given: Option<u16>) -> Result<Option<String>> {
 }
 
 /// For a plan without `--public`: the ports that stop working on this host when the writer moves, in words.
-pub(crate) fn left_behind(settings: &Settings, listeners: &[Listener]) -> Option<String> {
+pub(crate) fn left_behind(settings: &Config, listeners: &[Listener]) -> Option<String> {
     let server = WebServer::on_public_ports().ok().flatten();
     let configuration = server.map(|(server, _)| Configuration::read(&server));
     let all = listeners::addresses(settings, listeners, configuration.as_ref()).into_iter();
@@ -232,7 +232,7 @@ impl Decided {
     }
 
     /// The settings as they are decided so far.
-    pub(super) fn planned(&self) -> Result<Settings> {
+    pub(super) fn planned(&self) -> Result<Config> {
         Ok(NewNode::of_text("".into(), &self.settings.to_string())?.settings)
     }
 
@@ -243,7 +243,7 @@ impl Decided {
     /// Makes the cluster replicate a directory, unless it does.
     pub(super) fn replicate(
         &mut self,
-        settings: &Settings,
+        settings: &Config,
         name: &str,
         path: &Path,
         why: &str,
@@ -278,7 +278,7 @@ impl Decided {
     /// Forwards a port that its program keeps wherever it runs.
     pub(super) fn forward_in_place(
         &mut self,
-        settings: &Settings,
+        settings: &Config,
         listener: &Listener,
     ) -> Result<()> {
         let Listener { owner, address, .. } = listener;
@@ -339,7 +339,7 @@ impl Decided {
     /// The visitors of every site follow the writer, but the inventory knows only the app's files.
     fn note_other_sites(
         &mut self,
-        settings: &Settings,
+        settings: &Config,
         installation: &Installation,
         configuration: &Configuration,
     ) {

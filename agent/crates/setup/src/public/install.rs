@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use basic_agent_config::{Settings, WebServerKind};
+use basic_agent_config::{Config, WebServerKind};
 use basic_agent_inspect::front::text::Text;
 use basic_agent_inspect::names::{self, file_name};
 use basic_agent_wiring::ownership::NamedAccess;
@@ -58,7 +58,7 @@ struct Planner<'a> {
 }
 
 /// `settings` are those that the node will have.
-pub(crate) fn plan(site: &SiteFiles, source: Source, settings: &Settings) -> Result<SiteSteps> {
+pub(crate) fn plan(site: &SiteFiles, source: Source, settings: &Config) -> Result<SiteSteps> {
     let server = &site.server;
     let mut planner = Planner {
         host: RealHost::default(),
@@ -146,7 +146,7 @@ impl Planner<'_> {
     }
 
     /// What the sites need, and cannot be copied.
-    fn lacks(&mut self, own: &Configuration, settings: &Settings) -> Vec<Refusal> {
+    fn lacks(&mut self, own: &Configuration, settings: &Config) -> Vec<Refusal> {
         let mut refusals = Vec::new();
         let modules = own.modules();
         let missing = self.site.modules.difference(&modules);
@@ -259,7 +259,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn finish(self, settings: &Settings) -> SiteSteps {
+    fn finish(self, settings: &Config) -> SiteSteps {
         let server = &self.site.server;
         let mut steps = SiteSteps {
             notes: self.notes,
@@ -345,7 +345,7 @@ impl Planner<'_> {
 }
 
 /// Refuses a port that the agent or the web server is to have, if another program has it.
-pub(crate) fn check_ports(settings: &Settings) -> Result<()> {
+pub(crate) fn check_ports(settings: &Config) -> Result<()> {
     let server = settings.public.server.as_ref();
     let forwarded = settings
         .forwarded_ports()

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 
-use basic_agent_config::{ForwardedPort, RunOn, Settings, WebServerKind};
+use basic_agent_config::{Config, ForwardedPort, RunOn, WebServerKind};
 use basic_agent_control::os::addresses;
 use basic_agent_inspect::front::directives::Directive;
 use basic_agent_inspect::site::renewal::certbot;
@@ -24,14 +24,14 @@ pub(super) const WEB_PORTS: [&str; 2] = ["public", "web_ports"];
 const WRITER_PORTS: [&str; 2] = ["public", "writer_ports"];
 
 /// Refuses a host that cannot pass the ports of these settings through.
-pub(crate) fn check_host(settings: &Settings) -> Result<()> {
+pub(crate) fn check_host(settings: &Config) -> Result<()> {
     Rules::of(settings).map_or(Ok(()), helper::check).map_err(|error| {
         refuse(format!("this host cannot pass ports through: {error}"), "that needs nftables with tproxy, and routing rules. Without them, leave out --public, and send the visitors to the proxy's port")
     })
 }
 
 /// Turns the forwarded ports, and those of the proxy in `[public] ports`, into ports of passthrough.
-pub(super) fn enter(decided: &mut Decided, settings: &Settings) -> Result<()> {
+pub(super) fn enter(decided: &mut Decided, settings: &Config) -> Result<()> {
     if !settings.https.domains.is_empty() {
         decided.obstacles.extend(vec![Refusal::new("the agent obtains certificates for [proxy] domains, for which it needs ports 80 and 443 itself", "let the web server have those certificates, and remove that setting")]);
     }
@@ -147,7 +147,7 @@ pub(super) fn decide_server(
 
 fn decide_certificates(
     decided: &mut Decided,
-    settings: &Settings,
+    settings: &Config,
     configuration: &Configuration,
 ) -> Result<()> {
     let renewals = Path::new(certbot::DIRECTORY).join(certbot::RENEWALS);
@@ -211,7 +211,7 @@ impl Decided {
     /// Adds a port of the app or of a service.
     pub(super) fn pass_through(
         &mut self,
-        settings: &Settings,
+        settings: &Config,
         owner: &Owner,
         port: u16,
     ) -> Result<()> {

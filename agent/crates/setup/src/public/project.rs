@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use basic_agent_compose::Compose;
-use basic_agent_config::{ForwardedPort, HttpsConfig, Settings};
+use basic_agent_config::{Config, ForwardedPort, HttpsConfig};
 use basic_os::program::Program;
 use toml_edit::Array;
 
@@ -105,7 +105,7 @@ pub(super) fn decide(decided: &mut Decided, present: &Present<'_>) -> Result<()>
 
 /// Refuses a Compose that would merge the override's ports with the project's own. It is tried, because some builds have
 /// no version number.
-pub(crate) fn check_override(settings: &Settings) -> Result<()> {
+pub(crate) fn check_override(settings: &Config) -> Result<()> {
     let Some((program, options)) = settings
         .compose
         .as_ref()
@@ -134,7 +134,7 @@ pub(crate) fn check_override(settings: &Settings) -> Result<()> {
 /// A plain port that only redirects says nothing about the app, so the probes use TLS and one of the site's names.
 fn decide_tls(
     decided: &mut Decided,
-    settings: &Settings,
+    settings: &Config,
     secure: &Listener,
     local: u16,
     lines: &[String],

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_control::os::addresses;
 use basic_agent_wiring::settings::observe_tls;
 use basic_balancer::Stream;
@@ -42,7 +42,7 @@ struct Response {
 }
 
 /// Visits the web ports of the `planned` settings by each of the site's names. What does not work now is left out.
-pub(super) fn survey(planned: &Settings) -> Result<Vec<Visit>> {
+pub(super) fn survey(planned: &Config) -> Result<Vec<Visit>> {
     let Some(own) = visited_address(planned) else {
         return Ok(Vec::new());
     };
@@ -87,7 +87,7 @@ pub(super) fn survey(planned: &Settings) -> Result<Vec<Visit>> {
 }
 
 /// Says so if the site has a web server, and none of its names works. A firewall's limits may shut this host out too.
-pub(crate) fn outage(settings: &Settings) -> Result<Option<String>> {
+pub(crate) fn outage(settings: &Config) -> Result<Option<String>> {
     let public = &settings.public;
     let can_tell = public.server.is_some()
         && !public.names.is_empty()
@@ -98,7 +98,7 @@ pub(crate) fn outage(settings: &Settings) -> Result<Option<String>> {
 }
 
 /// `None` if no visits are to be made.
-fn visited_address(settings: &Settings) -> Option<std::net::Ipv4Addr> {
+fn visited_address(settings: &Config) -> Option<std::net::Ipv4Addr> {
     let own = addresses::outward(settings.peer.advertised(settings.peer.listen).ip());
     own.filter(|_| !settings.dismiss.iter().any(|entry| entry == DIFFERENCES))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use basic_agent_config::{RunOn, Settings};
+use basic_agent_config::{Config, RunOn};
 use basic_agent_host::sockets::{self, Address};
 use basic_agent_inspect::site::renewal::certbot;
 use toml_edit::Array;
@@ -27,7 +27,7 @@ const NAMES_MAX: usize = 50;
 /// Records which server the site has, and its names.
 pub(super) fn name_server(
     decided: &mut Decided,
-    settings: &Settings,
+    settings: &Config,
     configuration: &Configuration,
 ) -> Result<()> {
     let server = &configuration.server;
@@ -128,7 +128,7 @@ pub(super) fn foreign_upstreams(
 /// The probes should take the visitors' way, so that they fail on a host that lacks the site.
 pub(super) fn decide_health(
     decided: &mut Decided,
-    settings: &Settings,
+    settings: &Config,
     configuration: &Configuration,
     ports: &BTreeSet<u16>,
 ) -> Result<()> {
@@ -184,7 +184,7 @@ fn front_url(port: u16) -> String {
 }
 
 /// Replicates certbot's files, and runs its timer on the writer.
-pub(super) fn supervise_certbot(decided: &mut Decided, settings: &Settings) -> Result<()> {
+pub(super) fn supervise_certbot(decided: &mut Decided, settings: &Config) -> Result<()> {
     decided.replicate(
         settings,
         "letsencrypt",
@@ -211,7 +211,7 @@ pub(super) fn supervise_certbot(decided: &mut Decided, settings: &Settings) -> R
 /// Makes Caddy a service unless it is the app, and replicates its certificates.
 pub(super) fn supervise_caddy(
     decided: &mut Decided,
-    settings: &Settings,
+    settings: &Config,
     server: &WebServer,
 ) -> Result<()> {
     if !settings.units().contains(&server.unit.as_str()) {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 
 use super::host_file::{Content, HostFile, read};
 use crate::error::{Result, about, refuse};
@@ -32,7 +32,7 @@ mysql.service can start again.
 ";
 
 /// The local rules that the installed profiles lack. They admit only the data directory itself.
-pub(super) fn apparmor_rules(settings: &Settings) -> Result<Vec<HostFile>> {
+pub(super) fn apparmor_rules(settings: &Config) -> Result<Vec<HostFile>> {
     let data_dirs = mysql_data_dirs(settings);
     if data_dirs.is_empty() {
         return Ok(Vec::new());
@@ -106,7 +106,7 @@ fn reload_of(profile: &Path) -> Vec<String> {
 
 /// During an upgrade, the scripts of Debian's and Ubuntu's MySQL close the socket's directory, and start a second server
 /// on the data. That fails, and leaves the package half configured. Their own switch for skipping that is a file.
-pub(super) fn freeze(settings: &Settings) -> Result<Option<HostFile>> {
+pub(super) fn freeze(settings: &Config) -> Result<Option<HostFile>> {
     let packaged = fs::canonicalize(PACKAGED_DATA_DIR).ok();
     let is_packaged =
         packaged.is_some_and(|packaged| mysql_data_dirs(settings).contains(&packaged));
@@ -126,7 +126,7 @@ pub fn thaw(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn mysql_data_dirs(settings: &Settings) -> Vec<PathBuf> {
+fn mysql_data_dirs(settings: &Config) -> Vec<PathBuf> {
     let further = settings
         .further_databases()
         .filter(|(name, _)| basic_agent_compose::server::Server::further(settings, name).is_none())
@@ -138,7 +138,7 @@ fn mysql_data_dirs(settings: &Settings) -> Vec<PathBuf> {
 }
 
 /// `None` unless the agent runs a MySQL or MariaDB that is installed on the host.
-fn mysql_data_dir(settings: &Settings) -> Option<PathBuf> {
+fn mysql_data_dir(settings: &Config) -> Option<PathBuf> {
     let is_mysql = !settings.database.endpoint()?.is_postgres;
     let is_in_image = settings
         .compose

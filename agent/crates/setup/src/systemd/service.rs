@@ -20,7 +20,7 @@ use crate::host::real::RealHost;
 use crate::journal::Transaction;
 use crate::node::NewNode;
 use crate::steps::{Stage, Step, Task};
-use basic_agent_config::{Config, Settings};
+use basic_agent_config::Config;
 use basic_agent_inspect::{fetch, names};
 use basic_os::account::Account;
 use basic_os::atomic::directory_of;
@@ -144,14 +144,14 @@ impl Service {
     }
 
     /// Decides the unit's user and drop-in, and changes nothing.
-    pub fn plan(settings: &Settings) -> Result<Self, Error> {
+    pub fn plan(settings: &Config) -> Result<Self, Error> {
         Self::plan_with(settings, &BTreeMap::new(), None)
     }
 
     /// Like [`Service::plan`], before the set-up has created the `future` directories. Each is given with its user, unless
     /// that is the owner of the directory above it. A standby site claims its `followed` backups at its promotion.
     pub(crate) fn plan_with(
-        settings: &Settings,
+        settings: &Config,
         future: &BTreeMap<PathBuf, Option<u32>>,
         followed: Option<&Path>,
     ) -> Result<Self, Error> {
@@ -364,7 +364,7 @@ fn future_directory<'a>(
 
 /// The paths that the sandbox must let the agent write to.
 fn writable_paths(
-    settings: &Settings,
+    settings: &Config,
     future: &BTreeMap<PathBuf, Option<u32>>,
 ) -> Result<BTreeSet<PathBuf>, ServiceError> {
     let server = settings.database.server.as_ref();

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use basic_agent_compose::Compose;
 use basic_agent_compose::server::{Kind, Server};
-use basic_agent_config::{ServiceLaunch, Settings};
+use basic_agent_config::{Config, ServiceLaunch};
 use basic_os::saved;
 
 use super::KEPT_SETTINGS;
@@ -83,7 +83,7 @@ impl Installed {
     }
 }
 
-fn boot_units(settings: &Settings, servers: &[(PathBuf, Vec<String>)]) -> Vec<String> {
+fn boot_units(settings: &Config, servers: &[(PathBuf, Vec<String>)]) -> Vec<String> {
     if !settings.mirror {
         return Vec::new();
     }
@@ -138,7 +138,7 @@ fn retired(node: &NewNode, data_dir: PathBuf, role: Role) -> Vec<Retire> {
     }
 }
 
-fn notes(settings: &Settings, data_dir: &std::path::Path, role: Role) -> Vec<String> {
+fn notes(settings: &Config, data_dir: &std::path::Path, role: Role) -> Vec<String> {
     // A witness has neither visitors nor data.
     if settings.node.is_witness() {
         return Vec::new();
@@ -190,7 +190,7 @@ fn notes(settings: &Settings, data_dir: &std::path::Path, role: Role) -> Vec<Str
 
 /// The set-up names its account `basic_agent`, with a number if that is taken.
 fn account(
-    settings: &Settings,
+    settings: &Config,
     in_image: Option<(&Compose, &Server)>,
 ) -> Result<Option<AgentAccount>> {
     let database = &settings.database;
@@ -222,7 +222,7 @@ fn account(
     }))
 }
 
-fn project(settings: &Settings, compose: &Compose) -> Project {
+fn project(settings: &Config, compose: &Compose) -> Project {
     let servers = Server::all(settings);
     let mut up = vec!["up", "--detach", "--no-deps", "--no-build"];
     up.extend(servers.iter().map(|it| it.service.as_str()));
@@ -234,7 +234,7 @@ fn project(settings: &Settings, compose: &Compose) -> Project {
     }
 }
 
-fn programs(settings: &Settings) -> Vec<(String, String)> {
+fn programs(settings: &Config) -> Vec<(String, String)> {
     let app = Some(settings.launch.command.words()).filter(|it| !it.is_empty());
     // The command of a unit or a container only stands for that.
     let is_plain = settings.process.unit.is_none()

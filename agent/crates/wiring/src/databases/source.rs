@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_primary::Primary;
 use basic_sql::{Consent, Primary as _};
 use tokio::time::sleep;
@@ -26,7 +26,7 @@ pub(super) struct AwaitedSource {
 
 impl AwaitedSource {
     /// `settings` are those in which the server is `[database]`.
-    pub(super) fn find(settings: &Settings) -> Option<Self> {
+    pub(super) fn find(settings: &Config) -> Option<Self> {
         // A host that is set up anew as the first node may still have the file.
         let file = settings.node.data_dir.join(AWAITED_SOURCE_FILE);
         Self::read(file).filter(|_| settings.database.auto_adopt)

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use basic_agent_api_types::sinks::is_name;
-use basic_agent_config::{FURTHER_DATABASES_MAX, Settings};
+use basic_agent_config::{Config, FURTHER_DATABASES_MAX};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::Rpc;
 use basic_agent_peer::Incoming;
@@ -43,11 +43,7 @@ pub(super) struct Votes {
 
 impl Votes {
     /// Each voter that is opened is added to `voters`.
-    pub(super) fn new(
-        settings: &Settings,
-        parts: &Parts,
-        voters: watch::Sender<Vec<Voter>>,
-    ) -> Self {
+    pub(super) fn new(settings: &Config, parts: &Parts, voters: watch::Sender<Vec<Voter>>) -> Self {
         Self {
             cluster: parts.conditions.cluster().clone(),
             rpc: parts.rpc.clone(),
@@ -63,9 +59,9 @@ impl Votes {
     pub(super) fn open(
         &mut self,
         name: &str,
-        server: Option<&Settings>,
+        server: Option<&Config>,
     ) -> io::Result<(Voter, BoxFuture<'static, ()>)> {
-        let directory = Settings::state_of_database(&self.data_dir, name);
+        let directory = Config::state_of_database(&self.data_dir, name);
         paths::create_dir_all(&directory, 0o700)?;
         let (sender, incoming) = mpsc::channel(WAITING_MAX);
         let ballot = Ballot {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_config::{Config, RunOn, Settings, Sources, Writes};
+use basic_agent_config::{Config, RunOn, Sources, Writes};
 use basic_agent_control::records::Records;
 use basic_agent_control::rpc::{self, Rpc};
 use basic_agent_peer::Connector;
@@ -77,7 +77,7 @@ struct Origins {
 }
 
 /// Whether the app's write requests all go to one node, whose files are then the right ones.
-pub fn has_one_writer(settings: &Settings) -> bool {
+pub fn has_one_writer(settings: &Config) -> bool {
     let database = &settings.database;
     settings.run_on == RunOn::Writer
         || database.is_primary()
@@ -89,7 +89,7 @@ pub fn has_one_writer(settings: &Settings) -> bool {
 /// # Errors
 /// The stored file cannot be read.
 pub fn open(
-    settings: &Settings,
+    settings: &Config,
     rpc: &Rpc,
     mut parts: Parts,
 ) -> io::Result<impl Future<Output = ()> + Send + use<>> {
@@ -144,7 +144,7 @@ pub fn open(
 }
 
 /// The stored file. A node that has it has run before, so a directory that it does not know has been added.
-pub(super) fn path(settings: &Settings) -> PathBuf {
+pub(super) fn path(settings: &Config) -> PathBuf {
     settings.node.data_dir.join("directories.json")
 }
 

@@ -2,13 +2,13 @@
 
 use basic_agent_api_types::candidacy::{ConditionKind, Duty, NodeCandidacy, NodeCondition};
 use basic_agent_api_types::database::DatabaseStatus;
-use basic_agent_config::{RunOn, Settings, WITNESS_LABEL};
+use basic_agent_config::{Config, RunOn, WITNESS_LABEL};
 use basic_sql::{Code, Error, NodeReport, State};
 
 use super::Writer;
 
 /// What the writer of a cluster with these settings does.
-pub(crate) fn duty(settings: &Settings) -> Duty {
+pub(crate) fn duty(settings: &Config) -> Duty {
     if settings.database.is_per_node() {
         Duty::Rows
     } else if settings.run_on == RunOn::Writer {

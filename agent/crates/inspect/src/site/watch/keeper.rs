@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_config::{Settings, WebServerKind};
+use basic_agent_config::{Config, WebServerKind};
 use basic_agent_control::conditions::{Conditions, Observer};
 use basic_os::unit;
 use parking_lot::Mutex;
@@ -43,7 +43,7 @@ pub(super) struct Keeper {
 
 impl Keeper {
     /// `None` without such a server, and for one that is the app or a service, and so runs under supervision.
-    pub(super) fn of(settings: &Settings, conditions: Conditions) -> Option<Self> {
+    pub(super) fn of(settings: &Config, conditions: Conditions) -> Option<Self> {
         let server = WebServer::of(settings)?;
         let is_supervised =
             server.kind == WebServerKind::Caddy || settings.units().contains(&&*server.unit);

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_api_types::public::AddressList;
-use basic_agent_config::{Loaded, Settings, WITNESS_LABEL};
+use basic_agent_config::{Config, Loaded, WITNESS_LABEL};
 use basic_agent_control::instrumentation::{Encoder, Monitored};
 use basic_agent_control::os::addresses;
 use basic_agent_control::rpc::Rpc;
@@ -168,7 +168,7 @@ impl SiteWatch {
         }
     }
 
-    fn all(&self, settings: &Settings) -> Vec<SiteAddress> {
+    fn all(&self, settings: &Config) -> Vec<SiteAddress> {
         let configuration = self.parts.server.configuration();
         listeners::addresses(
             settings,
@@ -216,12 +216,12 @@ impl SiteWatch {
         others.any(|it| !it.metadata.labels.contains_key(WITNESS_LABEL))
     }
 
-    fn settings(&self) -> Settings {
+    fn settings(&self) -> Config {
         self.parts.settings.borrow().config.clone()
     }
 
     /// Other ports are only listed by `status`, unless the operator has asked for all addresses to work everywhere.
-    fn on_one_host(&self, settings: &Settings) -> Vec<Finding> {
+    fn on_one_host(&self, settings: &Config) -> Vec<Finding> {
         let node = &self.parts.cluster.identity().id;
         let is_reported =
             |it: &SiteAddress| !it.status.on_every_node && (it.is_entry || settings.is_public());

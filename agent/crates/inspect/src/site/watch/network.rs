@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_host::signals::Validity;
 use basic_agent_host::sockets::has_ipv6;
 use basic_os::pace;
@@ -188,7 +188,7 @@ impl SiteWatch {
         }
     }
 
-    pub(super) fn network_findings(&self, settings: &Settings) -> Vec<Finding> {
+    pub(super) fn network_findings(&self, settings: &Config) -> Vec<Finding> {
         let node = self.parts.cluster.identity().id.as_str();
         let opened = |opening: Opening| {
             let finding = Finding::error(Kind::PortOpened, format!("on {node}, {}", opening.fact))
@@ -211,7 +211,7 @@ impl SiteWatch {
             .collect()
     }
 
-    fn openings(&self, settings: &Settings) -> Vec<Opening> {
+    fn openings(&self, settings: &Config) -> Vec<Opening> {
         let network = self.network.lock();
         let Some(firewall) = &network.firewall else {
             return Vec::from_iter(openings::of_proxy(settings, None, &Firewall::default()));
@@ -232,7 +232,7 @@ impl SiteWatch {
     }
 
     /// After a failure, what was read last stands.
-    async fn read_own_firewall(&self, settings: &Settings) {
+    async fn read_own_firewall(&self, settings: &Config) {
         let mut validity = Validity::begin(UNSIGNALLED_INTERVAL);
         helper::follow_firewall(&mut validity);
         self.network.lock().validity = Some(validity);
@@ -275,7 +275,7 @@ impl SiteWatch {
     }
 
     /// Brings what is known about the firewalls of all hosts up to date.
-    async fn read_firewall(&self, settings: &Settings) {
+    async fn read_firewall(&self, settings: &Config) {
         if !self
             .network
             .lock()

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_config::Settings;
+use basic_agent_config::Config;
 use basic_agent_host::signals::Validity;
 use basic_agent_wiring::choices::SITE_FILE;
 use basic_os::{atomic, paths};
@@ -54,7 +54,7 @@ type Present = dyn Fn(&[SiteCertificate]) + Send + Sync;
 
 /// What is known about this host's web server.
 pub struct ServerWatch {
-    settings: Settings,
+    settings: Config,
     presenter: Presenter,
     /// Held during a refresh.
     work: Mutex<Work>,
@@ -86,7 +86,7 @@ struct Stamp {
 
 impl ServerWatch {
     /// If the settings name the server, its certificates are presented when this returns.
-    pub fn open(settings: &Settings, presenter: Presenter) -> Arc<Self> {
+    pub fn open(settings: &Config, presenter: Presenter) -> Arc<Self> {
         let taken = WebServer::of(settings);
         let is_taken = taken.is_some();
         // Apache does not run on a standby if it is the app itself.

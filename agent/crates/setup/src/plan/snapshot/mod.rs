@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use basic_agent_config::{SET, Settings};
+use basic_agent_config::{Config, SET};
 use basic_agent_host::facts::{Purpose, Snapshot, Unknown};
 use basic_agent_host::redact;
 use serde::{Deserialize, Serialize};
@@ -69,7 +69,7 @@ pub(crate) fn judge(
 
 impl Report {
     /// Examines the app that the settings name. It changes nothing.
-    pub fn of_host(settings: &Settings) -> Result<Self> {
+    pub fn of_host(settings: &Config) -> Result<Self> {
         let headers = settings.app.probe_options().headers;
         let host = headers
             .get(http::header::HOST)
