@@ -52,9 +52,11 @@ async fn hand_over(
 ) -> Reply<HandedOver> {
     caller.require_verified_admin("a change of the writer")?;
     let actor = caller.actor(request.by, request.why)?;
-    let mut done = HandedOver::default();
-    done.writer = parts.writer.successor(request.node.as_deref())?;
-    done.previous = parts.writer.status().status.report.writer;
+    let mut done = HandedOver {
+        writer: parts.writer.successor(request.node.as_deref())?,
+        previous: parts.writer.status().status.report.writer,
+        ..HandedOver::default()
+    };
     parts
         .audit
         .note("handover", &actor, json!({ "node": done.writer }))

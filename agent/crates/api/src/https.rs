@@ -76,11 +76,13 @@ async fn add_domain(
     caller.require_verified_admin("adding a domain")?;
     let actor = caller.actor(request.by, request.why)?;
     let acme = acme(&certificates)?;
-    let mut changed = DomainChanged::default();
-    changed.domain = acme
-        .check_addition(&name, request.force)
-        .await
-        .map_err(domain_problem)?;
+    let mut changed = DomainChanged {
+        domain: acme
+            .check_addition(&name, request.force)
+            .await
+            .map_err(domain_problem)?,
+        ..DomainChanged::default()
+    };
     let details = json!({ "domain": changed.domain });
     audit.note("certificate-add", &actor, details).await?;
     changed.warnings = acme.add(&changed.domain).await.map_err(domain_problem)?;
@@ -99,8 +101,10 @@ async fn remove_domain(
     caller.require_verified_admin("removing a domain")?;
     let actor = caller.actor(by, why)?;
     let acme = acme(&certificates)?;
-    let mut changed = DomainChanged::default();
-    changed.domain = acme.check_removal(&name).map_err(domain_problem)?;
+    let mut changed = DomainChanged {
+        domain: acme.check_removal(&name).map_err(domain_problem)?,
+        ..DomainChanged::default()
+    };
     let details = json!({ "domain": changed.domain });
     audit.note("certificate-remove", &actor, details).await?;
     changed.warnings = acme.remove(&changed.domain).await.map_err(domain_problem)?;

@@ -75,12 +75,12 @@ async fn begin_restore(
     State(parts): State<ProgressParts>,
     JsonBody(request): JsonBody<RestoreBegun>,
 ) -> Reply<RestoreProgress> {
-    let mut progress = RestoreProgress::default();
-    progress.was_unfinished = parts
-        .unfinished
-        .begin(request.source.chars().take(SOURCE_CHARS_MAX).collect())
-        .await?;
-    Ok(Json(progress))
+    Ok(Json(RestoreProgress {
+        was_unfinished: parts
+            .unfinished
+            .begin(request.source.chars().take(SOURCE_CHARS_MAX).collect())
+            .await?,
+    }))
 }
 
 /// Records that a restore has finished, or that an operator keeps the data as an interrupted one has left it.
@@ -90,8 +90,9 @@ async fn end_restore(
     caller: Caller,
     Params(ending): Params<Ending>,
 ) -> Reply<RestoreProgress> {
-    let mut progress = RestoreProgress::default();
-    progress.was_unfinished = parts.unfinished.end().await?;
+    let progress = RestoreProgress {
+        was_unfinished: parts.unfinished.end().await?,
+    };
     if ending.dismiss && progress.was_unfinished {
         let actor = caller.actor(ending.by, ending.why)?;
         parts

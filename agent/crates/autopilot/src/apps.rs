@@ -165,13 +165,13 @@ impl Apps {
             .rpc
             .call_all::<Vec<ServiceProcess>>(SERVICES, &(), CALL_TIMEOUT);
         let (nodes, services) = tokio::join!(self.list(), asking);
-        let mut list = AppList::default();
-        list.nodes = nodes;
-        list.services = services
-            .into_iter()
-            .flat_map(|(_, it)| it.unwrap_or_default())
-            .collect();
-        list
+        AppList {
+            nodes,
+            services: services
+                .into_iter()
+                .flat_map(|(_, it)| it.unwrap_or_default())
+                .collect(),
+        }
     }
 
     /// Lets the app of this node, which is draining, finish the requests that other proxies have sent straight to it.

@@ -342,11 +342,13 @@ impl Jobs {
             return Ending::Stopped(None);
         }
         entry.state.send_replace(State::Running(Instant::now()));
-        let mut run = JobRun::default();
-        run.node = self.cluster.identity().id.to_string();
-        run.started = now();
-        run.due = due.map(|due| due.to_string());
-        run.outcome = JobOutcome::Running;
+        let mut run = JobRun {
+            node: self.cluster.identity().id.to_string(),
+            started: now(),
+            due: due.map(|due| due.to_string()),
+            outcome: JobOutcome::Running,
+            ..JobRun::default()
+        };
         let began = Timestamp::now();
         let stop = CancellationToken::new();
         // The next writer would repeat a due time of which it has no record.

@@ -206,11 +206,13 @@ impl Responder {
     async fn test(&self, setup: &Setup) -> io::Result<()> {
         let scratch = tempfile::tempdir()?;
         swap(setup.secrets(scratch.path())).await?;
-        let mut config = OffsiteConfig::default();
-        config.endpoint = setup.endpoint.clone();
-        config.region = setup.region.clone();
-        config.key_file = Some(scratch.path().join(setup.key_file()));
-        config.credentials_file = Some(scratch.path().join(CREDENTIALS_FILE));
+        let config = OffsiteConfig {
+            endpoint: setup.endpoint.clone(),
+            region: setup.region.clone(),
+            key_file: Some(scratch.path().join(setup.key_file())),
+            credentials_file: Some(scratch.path().join(CREDENTIALS_FILE)),
+            ..OffsiteConfig::default()
+        };
         let url = StorageUrl::parse(&setup.url).ok_or(io::ErrorKind::InvalidInput)?;
         let hosts = self.hosts.clone();
         let place = Place::new(Location::Bucket(url), &config, self.records.clone(), hosts);

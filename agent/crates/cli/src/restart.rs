@@ -97,8 +97,10 @@ impl Restart {
         if self.change.format.json {
             return output.document(json!(restarted).to_string().as_bytes());
         }
-        let mut list = AppList::default();
-        list.nodes = restarted.nodes;
+        let list = AppList {
+            nodes: restarted.nodes,
+            ..AppList::default()
+        };
         output.text(&crate::autopilot::apps(list, output))
     }
 

@@ -211,22 +211,24 @@ impl Compose {
     ) -> io::Result<Image> {
         let project = self.project().await?;
         let service = project.service(&server.service)?;
-        let mut image = Image::default();
-        image.directory = directory.to_owned();
-        image.id.clone_from(&container.image);
-        image.definition = definition(service);
-        image.mounts = mounts(server, container);
         let method = container
             .config
             .variables()
             .find(|(name, value)| *name == "POSTGRES_HOST_AUTH_METHOD" && !value.is_empty());
-        image.host_auth_method = method.map(|(_, value)| value.to_owned());
         let variables = container.config.variables();
         let variables =
             variables.filter(|(name, _)| !OWN_VARIABLES.iter().any(|it| name.starts_with(it)));
-        image.variables = variables
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect();
+        let mut image = Image {
+            directory: directory.to_owned(),
+            id: container.image.clone(),
+            definition: definition(service),
+            mounts: mounts(server, container),
+            host_auth_method: method.map(|(_, value)| value.to_owned()),
+            variables: variables
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .collect(),
+            ..Image::default()
+        };
         // The old command stays if the new one cannot be read.
         image.command = Image::open(directory)
             .map(|it| it.command)

@@ -414,17 +414,18 @@ pub struct CollectionSettings {
 impl AppConfig {
     /// How the app is probed.
     pub fn probe_options(&self) -> ProbeOptions {
-        let mut options = ProbeOptions::default();
-        options.connect_only = self.probe == ProbeMode::Tcp;
-        options.statuses = self
-            .probe_statuses
-            .iter()
-            .map(|range| range.0..=range.1)
-            .collect();
         let headers = self.probe_headers.iter();
-        options.headers = headers
-            .filter_map(|header| Some((header.0.parse().ok()?, header.1.clone())))
-            .collect();
+        let mut options = ProbeOptions {
+            connect_only: self.probe == ProbeMode::Tcp,
+            statuses: self
+                .probe_statuses
+                .iter()
+                .map(|range| range.0..=range.1)
+                .collect(),
+            headers: headers
+                .filter_map(|header| Some((header.0.parse().ok()?, header.1.clone())))
+                .collect(),
+        };
         if let Some(host) = self
             .probe_host
             .as_ref()

@@ -75,10 +75,10 @@ impl MaintenanceMode {
             .await?;
         let responses = self.rpc.call_all::<()>(AWAIT, &is_on, CALL_TIMEOUT).await;
         let silent = responses.into_iter().filter(|(_, it)| it.is_err());
-        let mut set = MaintenanceSet::default();
-        set.enabled = is_on;
-        set.unconfirmed = silent.map(|(node, _)| node.to_string()).collect();
-        Ok(set)
+        Ok(MaintenanceSet {
+            enabled: is_on,
+            unconfirmed: silent.map(|(node, _)| node.to_string()).collect(),
+        })
     }
 
     fn apply(&self) {

@@ -60,12 +60,13 @@ impl Certificates {
     pub fn list(&self) -> CertificateList {
         let mut list = CertificateList::default();
         for entry in self.entries() {
-            let mut status = CertificateStatus::default();
-            status.name = entry.name;
-            status.expires = entry.validity.map(|it| rfc3339(it.not_after));
             let now = millis(SystemTime::now());
-            status.next_order = entry.next_order.map(|due| rfc3339_of_ms(due.max(now)));
-            status.error = entry.error;
+            let status = CertificateStatus {
+                name: entry.name,
+                expires: entry.validity.map(|it| rfc3339(it.not_after)),
+                next_order: entry.next_order.map(|due| rfc3339_of_ms(due.max(now))),
+                error: entry.error,
+            };
             list.items.push(status);
         }
         list

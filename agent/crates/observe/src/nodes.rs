@@ -41,10 +41,10 @@ impl Nodes {
     pub async fn list(&self) -> NodeList {
         let (nodes, unreachable) =
             fan_out::split::<NodeResources>(self.rpc.call_all(METHOD, &(), fan_out::TIMEOUT).await);
-        let mut list = NodeList::default();
-        list.nodes = nodes.into_iter().map(|(_, node)| node).collect();
-        list.unreachable = unreachable;
-        list
+        NodeList {
+            nodes: nodes.into_iter().map(|(_, node)| node).collect(),
+            unreachable,
+        }
     }
 }
 
@@ -58,19 +58,19 @@ async fn measure(monitor: Monitor) -> Result<NodeResources, String> {
         .await
         .map_err(|error| error.to_string())?;
 
-    let mut resources = NodeResources::default();
-    resources.node = sources.cluster.identity().id.to_string();
-    resources.version = basic_os::version::current().to_owned();
-    resources.uptime_seconds = sources.began.elapsed().as_secs_f64();
-    resources.cpus = after.map(|times| times.cpus);
-    resources.cpu_usage = after.and_then(|after| after.usage_since(before?));
-    resources.agent_memory_bytes = Usage::of_this_process().ok().map(|usage| usage.resident);
-    resources.disk_nearly_full = disk.is_some_and(DiskSpace::is_nearly_full);
-    resources.disk = disk.map(|space| Disk {
-        free_bytes: space.free,
-        total_bytes: space.total,
-    });
-    Ok(resources)
+    Ok(NodeResources {
+        node: sources.cluster.identity().id.to_string(),
+        version: basic_os::version::current().to_owned(),
+        uptime_seconds: sources.began.elapsed().as_secs_f64(),
+        cpus: after.map(|times| times.cpus),
+        cpu_usage: after.and_then(|after| after.usage_since(before?)),
+        agent_memory_bytes: Usage::of_this_process().ok().map(|usage| usage.resident),
+        disk_nearly_full: disk.is_some_and(DiskSpace::is_nearly_full),
+        disk: disk.map(|space| Disk {
+            free_bytes: space.free,
+            total_bytes: space.total,
+        }),
+    })
 }
 
 impl CpuTimes {

@@ -103,8 +103,10 @@ async fn restore(engine: &dyn Engine, config: &Config, script: Script) -> Result
             preamble: String::new(),
         },
     };
-    let mut restored = Restored::default();
-    restored.omitted = engine.replace(replacement).await?;
+    let mut restored = Restored {
+        omitted: engine.replace(replacement).await?,
+        ..Restored::default()
+    };
     let session = engine.connect_to(url.host, url.port).await?;
     accounts.finish(&*session, &mut restored).await;
     let omitted = restored.omitted;

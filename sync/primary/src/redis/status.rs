@@ -58,10 +58,12 @@ pub(super) struct Status {
 impl Status {
     /// `is_wanted` is false if another node is nearer to the cluster's writer.
     pub(super) fn report(&self, is_wanted: bool) -> Report<Position> {
-        let mut report = Report::default();
-        report.id = self.id;
-        report.version = self.version;
-        report.position.clone_from(&self.position);
+        let mut report = Report {
+            id: self.id,
+            version: self.version,
+            position: self.position.clone(),
+            ..Report::default()
+        };
         if self.is_ready {
             report.health = Health::Ready;
         }

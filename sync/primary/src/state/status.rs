@@ -157,10 +157,12 @@ impl Status {
     }
 
     pub(crate) fn report(&self) -> Report<Position> {
-        let mut report = Report::default();
-        report.id = self.id;
-        report.version = self.version;
-        report.position = self.position();
+        let mut report = Report {
+            id: self.id,
+            version: self.version,
+            position: self.position(),
+            ..Report::default()
+        };
         if self.responds && self.lineage.is_some() {
             report.health = Health::Ready;
         }

@@ -127,8 +127,10 @@ impl World {
             .iter()
             .filter(|name| **name != NAMES[at])
             .map(|name| (*name).to_owned());
-        let mut members = Members::default();
-        members.expected = others.clone().collect();
+        let members = Members {
+            expected: others.clone().collect(),
+            ..Members::default()
+        };
         database.set_membership(Membership {
             others: others.map(|name| (name, member.clone())).collect(),
             healthy: true,

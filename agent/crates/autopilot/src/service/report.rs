@@ -68,21 +68,22 @@ impl Service {
 
     pub(crate) fn describe(&self) -> ServiceProcess {
         let status = self.status();
-        let mut described = ServiceProcess::default();
-        described.node = status.node;
-        described.name.clone_from(&self.name);
-        described.kind = self.kind;
-        described.unit = self.unit().map(str::to_owned);
-        described.on_writer = self.is_on_writer();
-        described.is_checked = self.is_checked() || self.state.borrow().life.opening().is_some();
-        described.phase = self.phase();
-        described.pid = status.pid;
-        described.restarts = status.restarts;
-        described.unit_crashes = self.state.borrow().unit_crashes;
-        described.exits = self.state.borrow().exits;
-        described.error = status.error;
-        described.last_lines = status.last_lines;
-        described
+        let state = self.state.borrow().clone();
+        ServiceProcess {
+            node: status.node,
+            name: self.name.clone(),
+            kind: self.kind,
+            unit: self.unit().map(str::to_owned),
+            on_writer: self.is_on_writer(),
+            is_checked: self.is_checked() || state.life.opening().is_some(),
+            phase: self.phase(),
+            pid: status.pid,
+            restarts: status.restarts,
+            unit_crashes: state.unit_crashes,
+            exits: state.exits,
+            error: status.error,
+            last_lines: status.last_lines,
+        }
     }
 
     pub(crate) fn phase(&self) -> Phase {

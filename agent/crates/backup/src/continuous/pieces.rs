@@ -196,9 +196,10 @@ pub(super) fn describe(spans: &[Span]) -> Vec<RestorableSpan> {
     let seconds = |span: &Span| {
         let from = Timestamp::from_second(span.from.saturating_add(999) / 1000).ok()?;
         let until = Timestamp::from_second(span.until / 1000).ok()?;
-        let mut described = RestorableSpan::default();
-        described.from = from.to_string();
-        described.until = until.to_string();
+        let described = RestorableSpan {
+            from: from.to_string(),
+            until: until.to_string(),
+        };
         (from <= until).then_some(described)
     };
     spans.iter().filter_map(seconds).collect()

@@ -235,13 +235,14 @@ impl Drills {
         self.records.put(RECORDS, node, &record).await?;
         info!("backup drill started");
         let outcome = self.restore(own).await;
-        let mut drill = Drill::default();
-        drill.node = node.to_owned();
-        drill.finished = format!("{:.3}", Timestamp::now());
-        drill.duration_ms = began.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
-        drill.checked = outcome.checked;
-        drill.skipped_database = outcome.skipped_database;
-        drill.error = (outcome.error).map(|it| redact(&it).chars().take(ERROR_CHARS_MAX).collect());
+        let drill = Drill {
+            node: node.to_owned(),
+            finished: format!("{:.3}", Timestamp::now()),
+            duration_ms: began.elapsed().as_millis().try_into().unwrap_or(u64::MAX),
+            checked: outcome.checked,
+            skipped_database: outcome.skipped_database,
+            error: (outcome.error).map(|it| redact(&it).chars().take(ERROR_CHARS_MAX).collect()),
+        };
         if let Some(error) = &drill.error {
             error!(error, "the backup drill failed");
         } else {

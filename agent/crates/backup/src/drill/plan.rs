@@ -117,11 +117,13 @@ impl Plan {
 
     /// Where the backups are, and how they are read.
     pub fn storage(&self) -> (Location, OffsiteConfig) {
-        let mut config = OffsiteConfig::default();
-        config.endpoint = self.endpoint.clone();
-        config.region = self.region.clone();
-        config.credentials_file = self.credentials_file.clone();
-        config.key_file = self.key_file.clone();
+        let config = OffsiteConfig {
+            endpoint: self.endpoint.clone(),
+            region: self.region.clone(),
+            credentials_file: self.credentials_file.clone(),
+            key_file: self.key_file.clone(),
+            ..OffsiteConfig::default()
+        };
         let url = self.url.as_deref().and_then(StorageUrl::parse);
         let directory = || Location::Directory(self.directory.clone());
         (url.map_or_else(directory, Location::Bucket), config)

@@ -126,9 +126,11 @@ mod tests {
 
     fn ended(error: Option<&str>) -> impl Fn(&mut Record) {
         move |record| {
-            let mut drill = Drill::default();
-            drill.finished = time(DAY).to_string();
-            drill.error = error.map(str::to_owned);
+            let drill = Drill {
+                finished: time(DAY).to_string(),
+                error: error.map(str::to_owned),
+                ..Drill::default()
+            };
             record.attempted = Some(time(DAY - 1));
             record.last = Some(drill);
         }

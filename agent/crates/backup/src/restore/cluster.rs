@@ -195,9 +195,11 @@ impl<'a> Cluster<'a> {
         server: basic_primary::Config,
     ) -> Result<Replay, String> {
         let mut replay = Replay::beside(server).await.map_err(|it| it.message)?;
-        let mut request = ServerRollback::default();
-        request.replay = replay.id().to_owned();
-        request.dry_run = true;
+        let request = ServerRollback {
+            replay: replay.id().to_owned(),
+            dry_run: true,
+            ..ServerRollback::default()
+        };
         self.send(name, &request)
             .await
             .map_err(|it| it.to_string())?;
@@ -249,11 +251,13 @@ impl<'a> Cluster<'a> {
             return Ok(restored);
         }
         let mut restored = state.replay.prepare_rollback().await.map_err(unusable)?;
-        let mut request = ServerRollback::default();
-        request.replay = state.replay.id().to_owned();
-        request.moment = Some(format!("{:.3}", state.moment));
-        request.by.clone_from(&self.uploads.words.by);
-        request.why.clone_from(&self.uploads.words.why);
+        let request = ServerRollback {
+            replay: state.replay.id().to_owned(),
+            moment: Some(format!("{:.3}", state.moment)),
+            by: self.uploads.words.by.clone(),
+            why: self.uploads.words.why.clone(),
+            ..ServerRollback::default()
+        };
         restored.saved = self.send(name, &request).await?.saved;
         output.remark("this node is the writer, and no host may fail until the standbys have their new copies");
         Ok(restored)

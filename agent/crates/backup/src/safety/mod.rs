@@ -127,8 +127,10 @@ impl SafetyMonitor {
 
     /// The part of the report that says what visitors get.
     fn site(&self) -> Safety {
-        let mut safety = Safety::default();
-        safety.is_witness = self.cluster.metadata().labels.contains_key(WITNESS_LABEL);
+        let mut safety = Safety {
+            is_witness: self.cluster.metadata().labels.contains_key(WITNESS_LABEL),
+            ..Safety::default()
+        };
         if safety.is_witness {
             return safety;
         }

@@ -76,12 +76,10 @@ impl Local {
             warn!(%error, "cannot read what the backups omit");
             Series::default()
         });
-        let describe = |file: BackupFile| {
-            let mut kept = KeptBackup::default();
-            kept.omitted = series.omitted.remove(&file.name);
-            kept.omissions = series.omissions.remove(&file.name);
-            kept.file = file;
-            kept
+        let describe = |file: BackupFile| KeptBackup {
+            omitted: series.omitted.remove(&file.name),
+            omissions: series.omissions.remove(&file.name),
+            file,
         };
         self.files().into_iter().map(describe).collect()
     }

@@ -159,24 +159,24 @@ impl Backups {
     /// Like [`Self::status`], with the schedule and what each backup lacks.
     pub fn report(&self) -> BackupReport {
         let history = self.history.borrow();
-        let mut report = BackupReport::default();
-        report.directory = self.destination.to_string();
-        report.interval_ms = self
-            .config
-            .interval
-            .as_millis()
-            .try_into()
-            .unwrap_or(u64::MAX);
-        report.keep = self.config.keep;
-        report.encrypted = self.config.key_file.is_some();
         let next = history.next.filter(|next| *next > Timestamp::now());
-        report.next = next.map(|next| format!("{next:.0}"));
-        report.last_success = history.files.first().map(|kept| kept.file.taken.clone());
-        report.last_failure = history.last_failure.clone();
-        report.error = history.error.clone();
-        report.files.clone_from(&history.files);
-        report.restorable = self.continuous.as_ref().map(|it| it.restorable());
-        report
+        BackupReport {
+            directory: self.destination.to_string(),
+            interval_ms: self
+                .config
+                .interval
+                .as_millis()
+                .try_into()
+                .unwrap_or(u64::MAX),
+            keep: self.config.keep,
+            encrypted: self.config.key_file.is_some(),
+            next: next.map(|next| format!("{next:.0}")),
+            last_success: history.files.first().map(|kept| kept.file.taken.clone()),
+            last_failure: history.last_failure.clone(),
+            error: history.error.clone(),
+            files: history.files.clone(),
+            restorable: self.continuous.as_ref().map(|it| it.restorable()),
+        }
     }
 
     /// Takes the scheduled backups and runs the continuous one, for as long as the agent runs.

@@ -184,10 +184,11 @@ mod tests {
     fn choices(directories: &str, site: &str, key: &str) -> Choices {
         let file =
             |text, defines_site| json!({ "text": { "text": text }, "defines_site": defines_site });
-        let mut choices = Choices::default();
-        choices.settings = format!("[app]\ndirectories = {{ {directories} }}");
-        choices.site = Some(json!({ "files": [file(site, true), file(key, false)] }).to_string());
-        choices
+        Choices {
+            settings: format!("[app]\ndirectories = {{ {directories} }}"),
+            site: Some(json!({ "files": [file(site, true), file(key, false)] }).to_string()),
+            ..Choices::default()
+        }
     }
 
     #[test]

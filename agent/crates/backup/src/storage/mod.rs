@@ -322,9 +322,11 @@ pub(crate) mod tests {
     }
 
     pub(crate) fn settings(directory: &Path) -> (Location, OffsiteConfig) {
-        let mut config = OffsiteConfig::default();
-        config.key_file = Some(directory.join("key"));
-        config.continuous = true;
+        let config = OffsiteConfig {
+            key_file: Some(directory.join("key")),
+            continuous: true,
+            ..OffsiteConfig::default()
+        };
         (Location::Directory(directory.to_owned()), config)
     }
 

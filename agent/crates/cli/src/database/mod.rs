@@ -301,9 +301,11 @@ impl Database {
         client: &Client,
         output: &mut Output,
     ) -> Result<(), CliError> {
-        let mut request = PauseFailover::default();
-        request.seconds = u32::try_from(time.as_millis().div_ceil(1000)).unwrap_or(u32::MAX);
-        (request.by, request.why) = (self.by.clone().or_else(user), self.why.clone());
+        let request = PauseFailover {
+            seconds: u32::try_from(time.as_millis().div_ceil(1000)).unwrap_or(u32::MAX),
+            by: self.by.clone().or_else(user),
+            why: self.why.clone(),
+        };
         let body = json!(request).to_string();
         client
             .put(Target::new("/v1/writer/pause"), body.clone().into())

@@ -405,9 +405,10 @@ mod tests {
     const UNIT: &str = "mariadb.service";
 
     fn fate(has_tables: bool, is_member: bool, source_has_tables: bool) -> Result<Option<String>> {
-        let mut own = StoredData::default();
-        own.has_tables = has_tables;
-        own.is_member = is_member;
+        let own = StoredData {
+            has_tables,
+            is_member,
+        };
         let server = NewServer {
             has_tables: source_has_tables,
             ..NewServer::default()

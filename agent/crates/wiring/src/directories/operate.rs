@@ -115,10 +115,9 @@ impl Operator {
         let mut report = DirectoryReport::default();
         for (node, outcome) in self.rpc.call_all(METHOD, command, limit).await {
             if node == *own || others.contains_key(node.as_str()) {
-                let mut found: NodeReport = outcome.unwrap_or_else(|error| {
-                    let mut failed = NodeReport::default();
-                    failed.error = Some(error.to_string());
-                    failed
+                let mut found: NodeReport = outcome.unwrap_or_else(|error| NodeReport {
+                    error: Some(error.to_string()),
+                    ..NodeReport::default()
                 });
                 found.node = node.to_string();
                 report.nodes.push(found);

@@ -474,11 +474,13 @@ impl Host {
     }
 
     fn process(&self, now: Instant) -> ServiceProcess {
-        let mut process = ServiceProcess::default();
-        process.kind = ServiceKind::App;
-        process.is_checked = true;
-        process.unit_crashes = self.crashes;
-        process.phase = Phase::Stopped;
+        let mut process = ServiceProcess {
+            kind: ServiceKind::App,
+            is_checked: true,
+            unit_crashes: self.crashes,
+            phase: Phase::Stopped,
+            ..ServiceProcess::default()
+        };
         let Some(app) = &self.app else {
             return process;
         };

@@ -270,9 +270,11 @@ mod tests {
     use super::*;
 
     fn address(endpoint: Option<&str>, region: &str) -> Address {
-        let mut config = OffsiteConfig::default();
-        config.endpoint = endpoint.map(str::to_owned);
-        config.region = region.to_owned();
+        let config = OffsiteConfig {
+            endpoint: endpoint.map(str::to_owned),
+            region: region.to_owned(),
+            ..OffsiteConfig::default()
+        };
         Address::of(&config, "shop").unwrap()
     }
 

@@ -134,16 +134,14 @@ impl Catalog {
 
     /// The backups, newest first.
     pub fn files(&self) -> Vec<KeptBackup> {
-        let describe = |(name, summary): &(String, Summary)| {
-            let mut kept = KeptBackup::default();
-            kept.file = BackupFile {
+        let describe = |(name, summary): &(String, Summary)| KeptBackup {
+            file: BackupFile {
                 name: name.clone(),
                 bytes: summary.bytes,
                 taken: format!("{:.0}", summary.taken),
-            };
-            kept.omitted = Some(summary.omitted.clone());
-            kept.omissions = Some(summary.omissions());
-            kept
+            },
+            omitted: Some(summary.omitted.clone()),
+            omissions: Some(summary.omissions()),
         };
         self.backups.iter().map(describe).collect()
     }

@@ -511,15 +511,17 @@ fn decide_redis(
         format!("its data will be in {}", data_dir.display()),
     );
 
-    let mut access = redis::Config::default();
-    access.host = server
-        .container
-        .addresses()
-        .first()
-        .map(ToString::to_string)
-        .unwrap_or_default();
-    access.port = server.port;
-    access.password_file = request.value("redis.password_file").map(PathBuf::from);
+    let mut access = redis::Config {
+        host: server
+            .container
+            .addresses()
+            .first()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
+        port: server.port,
+        password_file: request.value("redis.password_file").map(PathBuf::from),
+        ..redis::Config::default()
+    };
     let mut passwords = redis_passwords(found, server);
     let info = loop {
         match block_on(access.call(&["INFO"]))? {
