@@ -327,26 +327,22 @@ fn move_into(from: &Directory, name: &OsStr, directory: &Path) -> io::Result<()>
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
-    use std::process::Command;
-
     use super::*;
 
     #[test]
     fn a_job_that_ends_in_time_does_not_fail_the_join() {
         let directory = tempfile::tempdir().unwrap();
         let files = [directory.path().join("shop.db")];
-        let mut job = Command::new("sh")
-            .args(["-c", "read line; sleep 0.3"])
-            .stdin(Stdio::piped())
-            .stdout(fs::File::create(&files[0]).unwrap())
-            .spawn()
-            .unwrap();
+        let open_file = fs::File::create(&files[0]).unwrap();
 
         let refusal = wait_until_closed(&files, Duration::ZERO).unwrap_err();
         assert!(refusal.to_string().contains("shop.db open"), "{refusal}");
 
-        drop(job.stdin.take());
+        let job = std::thread::spawn(move || {
+            sleep(Duration::from_millis(300));
+            drop(open_file);
+        });
         wait_until_closed(&files, STOP_TIMEOUT).unwrap();
-        job.wait().unwrap();
+        job.join().unwrap();
     }
 }
