@@ -160,7 +160,9 @@ pub(crate) fn is_output(name: &OsStr) -> bool {
     let is_log = unrotated
         .strip_suffix(".log")
         .is_some_and(|stem| !stem.bytes().all(|byte| byte.is_ascii_digit()));
-    is_log || name == "nohup.out" || name.ends_with(".pid") || name.ends_with(".swp")
+    // certbot keeps its lock in the web server's directory while its timer runs, for up to eight minutes.
+    let is_lock = name == ".certbot.lock" || name.ends_with(".pid") || name.ends_with(".swp");
+    is_log || is_lock || name == "nohup.out"
 }
 
 /// The agent's own files and the copies that it saves are each host's own too.

@@ -378,6 +378,15 @@ fn a_log_is_left_out_and_a_directory_with_such_a_name_is_not() {
 }
 
 #[test]
+fn the_lock_of_a_running_certbot_is_left_out() {
+    let host = Host::new();
+    let head = host.snapshot(None, "n1", "touch composer.lock .certbot.lock");
+    host.sh("rm composer.lock .certbot.lock");
+    host.install(&head).unwrap();
+    assert_eq!(host.sh("find . -type f"), "./composer.lock");
+}
+
+#[test]
 fn a_link_above_the_data_changes_only_if_it_still_leads_there() {
     let host = Host::new();
     let plain = host.snapshot(None, "n1", "mkdir storage");
