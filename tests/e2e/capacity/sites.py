@@ -8,7 +8,7 @@ import ssl
 from collections.abc import Sequence
 from contextlib import closing
 from functools import partial
-from http.client import HTTPSConnection
+from http.client import HTTPException, HTTPSConnection
 
 from apps.applications import DATABASE_PASSWORD, PASSWORD, install_unit, start_postgres
 from harness.machines import Machine
@@ -237,6 +237,6 @@ class Site:
         """The site is down for a moment while the agent takes over its servers."""
         try:
             self.visit(host, *paths)
-        except (AssertionError, OSError):
+        except (AssertionError, OSError, HTTPException):
             return False
         return True
