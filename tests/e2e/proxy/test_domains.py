@@ -76,7 +76,7 @@ def test_a_domain_is_added_and_removed_on_every_node_without_a_restart(agents, a
     assert "was not added" in first.cli("certificates remove", SHOP, code=1)
 
     second.agent.kill()
-    assert "n2 is down" in first.cli("certificates add new.example.test", code=1)
+    assert "n2 does not respond" in first.cli("certificates add new.example.test", code=1)
     start([second])
     assert presented(second.https, WWW) == certificate
     third.cli("certificates remove", WWW)
