@@ -10,7 +10,7 @@ import pytest
 
 from apps.applications import Client
 from harness.steps.packages import apt_install, pack, pack_release, upgrade_under_writes
-from harness.steps.systemd import PROXY, SHOP, detect, init, set_up
+from harness.steps.systemd import PROXY, SHOP, detect, set_up
 from harness.support import wait
 from public.journey import assert_same_everywhere, observe
 from public.sites import (
@@ -54,7 +54,9 @@ def test_a_released_cluster_is_upgraded_gets_the_ports_and_is_uninstalled(boot, 
         files, facts = web_files(first), observe(site, internet)
         for machine in machines:
             apt_install(machine, "released")
-        set_up(first, init(first, SHOP))
+        # On all addresses, the proxy would lead around nginx's access rules, which is refused.
+        flags = f"--app http://127.0.0.1:{SHOP} --proxy-listen 127.0.0.1:{PROXY}"
+        set_up(first, detect(first, "init", flags))
         for machine in second, third:
             join(machine, first)
         placed = {"before"} | upgrade_under_writes(machines, send)
