@@ -13,9 +13,9 @@ use basic_tests::harness::wait::wait_until;
 
 use crate::support::{LIMIT, agent};
 
-/// The limit on an idle agent's heap and stacks. It excludes code, which is several times larger in
-/// a debug build.
-const ANONYMOUS_MAX: u64 = 24 << 20;
+/// The limit on an idle agent's heap and stacks. It excludes the program's code and tables, which are several times
+/// larger in a debug build.
+const HEAP_AND_STACKS_MAX: u64 = 20 << 20;
 /// An idle agent's timers and heartbeats wake it 70 to 100 times a second.
 const WAKE_UPS_MAX: u64 = 150;
 /// How long the idle agents are measured.
@@ -55,14 +55,16 @@ async fn three_nodes_start_quickly_and_use_little_memory_when_idle() {
         let rate = wake_ups(*agent).saturating_sub(woken) / WATCHED.as_secs();
         let now = agent.usage().unwrap();
         let busy = (now.processor - before.processor).as_secs_f64() / WATCHED.as_secs_f64();
+        let memory = heap_and_stacks(*agent);
         eprintln!(
-            "agent {}: {:.1} MiB resident, {:.1} % of a core, {rate} wake-ups a second, {} open files",
+            "agent {}: {:.1} MiB resident, {:.1} MiB of heap and stacks, {:.1} % of a core, {rate} wake-ups a second, {} open files",
             agent.pid,
             now.resident as f64 / f64::from(1 << 20),
+            memory as f64 / f64::from(1 << 20),
             busy * 100.0,
             now.open_files
         );
-        assert!(now.anonymous <= ANONYMOUS_MAX, "{now:?}");
+        assert!(memory <= HEAP_AND_STACKS_MAX, "{memory} bytes");
         assert!(
             (1..=WAKE_UPS_MAX).contains(&rate),
             "{rate} wake-ups a second"
@@ -71,6 +73,24 @@ async fn three_nodes_start_quickly_and_use_little_memory_when_idle() {
         assert!(busy <= 0.25, "{:.1} % of a core at rest", busy * 100.0);
     }
     assert!(ready < Duration::from_secs(30), "ready after {ready:?}");
+}
+
+/// The resident bytes of the mappings without a file.
+///
+/// `RssAnon` also counts the program's tables of pointers, because the loader writes to their pages.
+fn heap_and_stacks(process: ProcessId) -> u64 {
+    let mappings = fs::read_to_string(format!("/proc/{}/smaps", process.pid)).unwrap();
+    let mut has_file = false;
+    let mut kibibytes = 0;
+    for line in mappings.lines() {
+        match Vec::from_iter(line.split_whitespace())[..] {
+            ["Anonymous:", size, _] if !has_file => kibibytes += size.parse::<u64>().unwrap(),
+            [range, _, _, _, inode, ..] if !range.ends_with(':') => has_file = inode != "0",
+            _ => {}
+        }
+    }
+    assert!(kibibytes > 0, "{mappings}");
+    kibibytes << 10
 }
 
 /// How often the threads that a process has now have waited.
