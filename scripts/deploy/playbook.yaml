@@ -3,9 +3,8 @@
 #   basic_agent_secret    at least 32 random characters; keep it in Ansible Vault
 #   basic_agent_address   per host: the IPv4 address at which the other nodes reach it
 #   basic_agent_settings  further TOML tables, such as [app], [database] and [proxy]
-# Unless you set them, the API goes by accounts, and [database] gets require_majority = true and topology = "primary".
-# A host that already has a database keeps its topology. With "primary", SQLite needs [app] command or unit. A database
-# server needs [database] data_dir and the drop-in primary.conf, which the manual's deployment.md describes.
+# A host that already has a database keeps its topology, and a new one gets "primary". With that, SQLite needs [app]
+# command or unit, and a database server needs [database] data_dir and password_file. The manual's deployment.md has more.
 - name: Deploy Basic Agent
   hosts: basic_agent
   become: true
@@ -21,6 +20,7 @@
     former_topology: '{{ former_database | regex_findall("(?m)^ *topology *= *.([a-z-]+)") | join }}'
     # A file without a topology is from a release whose default was per-node.
     topology: "{{ former_topology or ('per-node' if 'url' in former_database else 'primary') }}"
+    server_key: '(?m)^ *data_dir *='
   tasks:
     - name: Look for an earlier configuration
       ansible.builtin.stat:
@@ -55,6 +55,27 @@
         force: false
       no_log: true
 
+    # The agent starts a database server as the owner of its data. A host that has one already keeps its unit as it is.
+    - name: Let the agent run a database server
+      when: own_database is search(server_key) and former_database is not search(server_key)
+      block:
+        - name: Create the directory of the unit's drop-ins
+          ansible.builtin.file:
+            path: /etc/systemd/system/basic-agent.service.d
+            state: directory
+            mode: "0755"
+
+        - name: Install the drop-in
+          ansible.builtin.copy:
+            src: /usr/share/basic-agent/primary.conf
+            remote_src: true
+            dest: /etc/systemd/system/basic-agent.service.d/primary.conf
+            mode: "0644"
+
+        - name: Load the drop-in
+          ansible.builtin.systemd:
+            daemon_reload: true
+
     - name: Write the configuration
       ansible.builtin.copy:
         content: |
@@ -67,21 +88,10 @@
           seeds = [{% for host in groups.basic_agent %}"{{ hostvars[host].basic_agent_address }}:9400", {% endfor %}]
           secret_file = "/etc/basic-agent/peer.secret"
 
-          {% if "[api]" not in own_settings %}
-          [api]
-          auth = "accounts"
-
-          {% endif %}
           {% for line in own_settings.splitlines() %}
           {{ line }}
-          {% if line.strip().startswith("[api]") and own_settings is not search("(?m)^ *auth *=") %}
-          auth = "accounts"
-          {% endif %}
           {% if line.strip().startswith("[database]") and own_database is not search("(?m)^ *topology *=") %}
           topology = "{{ topology }}"
-          {% endif %}
-          {% if line.strip().startswith("[database]") and own_database is not search("(?m)^ *require_majority *=") %}
-          require_majority = true
           {% endif %}
           {% endfor %}
         dest: "{{ config_file }}"
@@ -105,6 +115,20 @@
         members.rc == 0 and
         inventory_hostname in (members.stdout | from_json).members | selectattr("state", "eq", "active") | map(attribute="id")
       retries: 60
+      delay: 2
+
+    # An active node may still be copying. The next host may be the writer, which needs a successor that is in sync.
+    - name: Wait until its database is in sync
+      ansible.builtin.command: basic-agent database status --json --config {{ config_file }}
+      register: database
+      changed_when: false
+      when: "'url' in own_database"
+      until: >-
+        database.rc in [0, 1] and database.stdout != "" and
+        ((database.stdout | from_json).mode != "primary" or
+         inventory_hostname in (database.stdout | from_json).nodes | selectattr("caught_up") | map(attribute="node"))
+      failed_when: database.rc not in [0, 1]
+      retries: 900
       delay: 2
 
     # If the app runs only on the writer, a standby's stays stopped.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use basic_agent_control::keys::JoinToken;
+use basic_agent_cluster::keys::JoinToken;
 use basic_tests::harness::cluster::{Cluster, Output};
 use basic_tests::harness::http::Client;
 use basic_tests::harness::layout::NodeLayout;

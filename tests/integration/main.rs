@@ -25,6 +25,7 @@ mod hostile_peer;
 mod ipv6;
 mod keys;
 mod lag;
+mod layers;
 mod leaving;
 mod linked_clusters;
 mod local_cluster;

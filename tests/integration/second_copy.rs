@@ -93,7 +93,7 @@ async fn a_write_needs_a_second_node_for_as_long_as_the_cluster_has_another_memb
 }
 
 #[tokio::test]
-async fn a_shared_file_needs_a_second_node_while_one_is_connected() {
+async fn an_operators_change_needs_a_second_node_while_one_is_connected() {
     let cluster = Cluster::up("second-copy-file", 2).await.unwrap();
     let (client, path) = (Client::default(), "/v1/config/web/note.txt");
     let url = cluster.api(1, path);
@@ -106,12 +106,46 @@ async fn a_shared_file_needs_a_second_node_while_one_is_connected() {
     let copy = client.get(&cluster.api(2, path)).await.unwrap();
     assert_eq!(copy.text(), "both");
 
+    for name in ["both", "paused", "alone"] {
+        let invitation = json!({"name": name, "grant": {"collections": ["users"]}});
+        let url = cluster.api(1, "/v1/link-invitations");
+        let answer = client.call(http::Method::POST, &url, invitation.to_string().into());
+        assert_eq!(answer.await.unwrap().status, 200);
+    }
+    let change_records = async |name: &str| {
+        let tenant = format!("tenants/{name}");
+        let link = format!("links/{name}");
+        let changes = [
+            (
+                "POST",
+                "access/tokens",
+                json!({"name": name, "role": "read"}),
+            ),
+            ("PUT", &tenant, json!({})),
+            ("DELETE", &link, Value::Null),
+        ];
+        let calls = changes.map(async |(method, path, body)| {
+            let url = cluster.api(1, &format!("/v1/{path}"));
+            let answer = client.call(method.parse().unwrap(), &url, body.to_string().into());
+            answer.await.unwrap()
+        });
+        join_all(calls).await
+    };
+    let assert_succeeded = |answers: Vec<Answer>| {
+        let has_succeeded = |answer: &Answer| answer.status.is_success();
+        assert!(answers.iter().all(has_succeeded), "{answers:?}");
+    };
+    assert_succeeded(change_records("both").await);
+
     cluster.command(&["stop", "2", "--agent"]).await.unwrap();
-    assert_unavailable(&[publish("paused").await], "outcome-unknown");
+    let (file, records) = tokio::join!(publish("paused"), change_records("paused"));
+    assert_unavailable(&[file], "outcome-unknown");
+    assert_unavailable(&records, "outcome-unknown");
 
     cluster.command(&["kill", "2", "--agent"]).await.unwrap();
     wait_for_state(&cluster, 1, "n2", "failed").await;
     assert_eq!(publish("alone").await.status, 200);
+    assert_succeeded(change_records("alone").await);
 }
 
 #[tokio::test]

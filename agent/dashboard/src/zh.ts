@@ -475,6 +475,7 @@ export const terms: Record<string, string> = {
   "certificate-missing": "证书申请失败",
   "certificate-pending": "证书申请中",
   "certificate-renewal-failed": "证书续期失败",
+  "stores-missing": "新节点的设置缺少集群的部分数据",
   "change-not-followed": "未能应用错过的设置变更",
   "circuit-open": "已熔断",
   "clock-ahead": "时钟超前",

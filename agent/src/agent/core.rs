@@ -4,24 +4,26 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use basic_agent_api::Replicas;
+use basic_agent_cluster::conditions::Conditions;
+use basic_agent_cluster::error::RunError;
+use basic_agent_cluster::keys::OpenedKeys;
+use basic_agent_cluster::members::{namesake, peers};
+use basic_agent_cluster::operations;
+use basic_agent_cluster::records::Records;
+use basic_agent_cluster::settings;
+use basic_agent_cluster::tasks::Tasks;
 use basic_agent_config::Config;
-use basic_agent_control::conditions::Conditions;
-use basic_agent_control::keys::OpenedKeys;
-use basic_agent_control::operations;
-use basic_agent_control::records::Records;
 use basic_agent_observe::events::Events;
-use basic_agent_peer::{self as peer_port, Connector, Credentials, Limits, Protocol, Routes};
-use basic_agent_wiring::error::RunError;
-use basic_agent_wiring::tasks::Tasks;
-use basic_agent_wiring::{namesake, peers, settings};
 use basic_balancer::Target;
 use basic_membership::Cluster;
+use basic_peer as peer_port;
+use basic_peer::{Connector, Credentials, Limits, Protocol, Routes};
 use basic_sync::net::Handle;
 use tokio::sync::watch;
 use tracing::error;
 
 use super::open::Node;
-use basic_agent_control::rpc::Rpc;
+use basic_agent_cluster::rpc::Rpc;
 
 /// The capacity of each protocol's queue of accepted peer connections.
 const INCOMING_WAITING: usize = 64;
@@ -87,7 +89,8 @@ impl Core {
             &config.events,
             &identity,
             SystemTime::now(),
-        )?;
+        )
+        .map_err(|error| RunError::Webhook(error.into()))?;
         tasks.spawn_on(
             replica.connections(),
             "replication from peers",

@@ -20,25 +20,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use basic_agent_autopilot::apps::Apps;
-use basic_agent_autopilot::deploy::Deployments;
+use basic_agent_app::apps::Apps;
 use basic_agent_backup::continuous::Occasion;
 use basic_agent_backup::service::CurrentBackups;
+use basic_agent_cluster::error::RunError;
+use basic_agent_cluster::members::{attendance, readiness};
+use basic_agent_cluster::operations::{self, Removed};
+use basic_agent_cluster::records::Records;
+use basic_agent_cluster::routing::health;
+use basic_agent_cluster::settings::reload::Reloader;
+use basic_agent_cluster::stores::admission::Admission;
+use basic_agent_cluster::stores::adoption;
+use basic_agent_cluster::tasks::Tasks;
 use basic_agent_config::{Config, Loaded, PeerSecret};
-use basic_agent_control::operations::{self, Removed};
-use basic_agent_control::records::Records;
 use basic_agent_observe::events::{Events, StopReason};
-use basic_agent_rollout::files::Files;
-use basic_agent_wiring::error::RunError;
-use basic_agent_wiring::reload::Reloader;
-use basic_agent_wiring::tasks::Tasks;
-use basic_agent_wiring::{adoption, attendance, health, readiness};
+use basic_agent_release::deploy::Deployments;
+use basic_agent_release::files::Files;
 use basic_balancer::RunningProxy;
 use basic_directories::Directories;
 use basic_membership::{AnnouncedState, Cluster};
 use basic_os::shutdown::ShutdownGuard;
 use basic_os::{listeners, systemd};
-use basic_sql::Database;
+use basic_rows::Database;
 use basic_sync::net::Handle;
 use basic_writer::Voter;
 use tokio::sync::watch;
@@ -111,7 +114,7 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
     let mut is_shutdown = false;
     let succession = agent.succession.clone();
     let outcome = {
-        let mut activation = pin!(agent.activation());
+        let mut activation = pin!(agent.service());
         let mut changed = pin!(succession.changed());
         let mut removal = pin!(agent.removal());
         let mut active = false;
@@ -220,6 +223,7 @@ async fn host_shutdown(guard: &mut Option<ShutdownGuard>) {
 
 /// Everything that runs.
 struct Agent {
+    admission: Admission,
     succession: Arc<Succession>,
     backups: CurrentBackups,
     apps: Arc<Apps>,
@@ -247,6 +251,31 @@ struct Agent {
 }
 
 impl Agent {
+    /// Activates the node once it is allowed to serve, and withdraws it if it is refused after all.
+    fn service(&self) -> impl Future<Output = ()> + use<> {
+        let (admission, activation) = (self.admission.clone(), self.activation());
+        let (cluster, apps) = (self.cluster.clone(), self.apps.clone());
+        let placement = self.roles.placement.clone();
+        async move {
+            announce(&cluster, AnnouncedState::CatchingUp).await;
+            admission.allowed().await;
+            let serving = async {
+                activation.await;
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                biased;
+                () = admission.refused() => {}
+                () = serving => {}
+            }
+            announce(&cluster, AnnouncedState::CatchingUp).await;
+            if let Some(placement) = placement {
+                placement.stop().await;
+            }
+            apps.stop_local(Duration::ZERO).await;
+        }
+    }
+
     /// Catches up, and then takes traffic.
     fn activation(&self) -> impl Future<Output = ()> + use<> {
         let cluster = self.cluster.clone();
@@ -261,7 +290,6 @@ impl Agent {
         let (began, roles) = (self.began, self.roles.clone());
         let config = self.reloaded.borrow().clone();
         async move {
-            announce(&cluster, AnnouncedState::CatchingUp).await;
             readiness::caught_up(&cluster, &replica).await;
             succession.checked().await;
             files.activate().await;
@@ -321,13 +349,8 @@ impl Agent {
             // The app still serves meanwhile, so a slow storage costs the visitors nothing.
             if can_hand_over() && !starts_again {
                 flush_backup(&self.backups, Occasion::Handover).await;
-                if let Some(mirror) = self
-                    .roles
-                    .placement
-                    .as_ref()
-                    .and_then(|placement| placement.mirror())
-                {
-                    mirror.flush_before_stop().await;
+                if let Some(placement) = &self.roles.placement {
+                    placement.flush_code().await;
                 }
             }
             // A node that is still catching up takes no traffic, and must not be listed as

@@ -3,17 +3,18 @@
 use std::time::SystemTime;
 
 use basic_agent_api::Listeners;
+use basic_agent_cluster::error::RunError;
+use basic_agent_cluster::keys::OpenedKeys;
+use basic_agent_cluster::members::generations;
+use basic_agent_cluster::os::app_account;
+use basic_agent_cluster::settings;
 use basic_agent_config::{Config, PeerSecret};
-use basic_agent_control::keys::OpenedKeys;
-use basic_agent_control::os::app_account;
-use basic_agent_peer::{self as peer_port, PeerPort};
-use basic_agent_wiring::error::RunError;
-use basic_agent_wiring::{generations, settings};
 use basic_balancer::{Balancer, Proxy, Target};
 use basic_membership::Identity;
 use basic_os::paths::{self, Intent};
-use basic_sync::storage::JournaledStorage;
-use basic_sync::storage::RedbStorage;
+use basic_peer as peer_port;
+use basic_peer::PeerPort;
+use basic_sync::storage::{JournaledStorage, RedbStorage};
 use tokio::net::TcpListener;
 
 use super::site::OpenedSite;

@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
-use basic_agent_control::operations::Actor;
-use basic_agent_wiring::reload::Reloader;
+use basic_agent_cluster::operations::Actor;
+use basic_agent_cluster::settings::reload::Reloader;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The signals that stop the agent.

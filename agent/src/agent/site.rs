@@ -2,17 +2,19 @@
 
 use std::sync::Arc;
 
+use basic_agent_cluster::error::RunError;
+use basic_agent_cluster::keys::Keys;
+use basic_agent_cluster::members::readiness;
+use basic_agent_cluster::routing::maintenance_page::MaintenancePage;
+use basic_agent_cluster::tasks::Tasks;
+use basic_agent_config::client_certificate::ClientCertificate;
 use basic_agent_config::{Config, HttpsConfig};
-use basic_agent_control::keys::Keys;
-use basic_agent_https::{Acme, Authority, Certificates, MaintenanceMode, PublicPorts, Resolver};
-use basic_agent_inspect::site::helper as network_helper;
-use basic_agent_inspect::site::rules::Rules;
-use basic_agent_inspect::site::watch::{Presenter, ServerWatch};
-use basic_agent_peer::ClientCertificate;
-use basic_agent_wiring::error::RunError;
-use basic_agent_wiring::maintenance_page::MaintenancePage;
-use basic_agent_wiring::readiness;
-use basic_agent_wiring::tasks::Tasks;
+use basic_agent_site::helper as network_helper;
+use basic_agent_site::https::{
+    Acme, Authority, Certificates, MaintenanceMode, PublicPorts, Resolver,
+};
+use basic_agent_site::rules::Rules;
+use basic_agent_site::watch::{Presenter, ServerWatch};
 use basic_balancer::{ErrorPage, OwnResponses, Proxy, ServerTls};
 
 use super::core::Core;

@@ -4,19 +4,20 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use basic_agent_api::{self as api, Api};
-use basic_agent_autopilot::apps::Apps;
-use basic_agent_autopilot::deploy::{self, Deployments};
-use basic_agent_autopilot::rollout::{self, Rollouts};
+use basic_agent_app::apps::Apps;
+use basic_agent_cluster::error::RunError;
+use basic_agent_cluster::members::generations::Generations;
+use basic_agent_cluster::operations::Strategies;
+use basic_agent_cluster::routing::locality::Locality;
+use basic_agent_cluster::settings::reload::{self, Reloader};
+use basic_agent_cluster::stores::admission::Admission;
+use basic_agent_cluster::tasks::Tasks;
 use basic_agent_config::{Config, Loaded};
-use basic_agent_control::operations::Strategies;
 use basic_agent_delivery::sync_tasks::SyncTasks;
 use basic_agent_observe::series::Series;
-use basic_agent_rollout::files::{self, Files};
-use basic_agent_wiring::error::RunError;
-use basic_agent_wiring::generations::Generations;
-use basic_agent_wiring::locality::Locality;
-use basic_agent_wiring::reload::{self, Reloader};
-use basic_agent_wiring::tasks::Tasks;
+use basic_agent_release::deploy::{self, Deployments};
+use basic_agent_release::files::{self, Files};
+use basic_agent_release::rollout::{self, Rollouts};
 use tokio::sync::watch;
 use tracing::info;
 
@@ -41,10 +42,12 @@ impl Agent {
         let (closing, closed) = watch::channel(false);
         let (draining, is_draining) = watch::channel(false);
         let api_address = opened.traffic.node.api_address;
+        let admission = Admission::open(&loaded).map_err(RunError::feature("admission"))?;
         let traffic = Traffic::start(
             opened.traffic,
             settings,
             &reloaded,
+            &admission,
             is_draining,
             closed.clone(),
             &mut tasks,
@@ -177,6 +180,7 @@ impl Agent {
         tasks.spawn(API_TASK, serving);
         info!(node = %cluster.identity().id, cluster = %settings.node.cluster, peer = %core.advertised, api = %api_address, proxy = %proxy.local_addr(), "started");
         Ok(Self {
+            admission,
             succession: Arc::new(Succession::new(generations, backups.clone())),
             backups,
             apps,

@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use basic_agent_backup::service::CurrentBackups;
-use basic_agent_control::generation::Evidence;
-use basic_agent_wiring::generations::{Change, Generations};
+use basic_agent_cluster::generation::Evidence;
+use basic_agent_cluster::members::generations::{Change, Generations};
 use tokio::sync::watch;
 use tokio::time::timeout;
 

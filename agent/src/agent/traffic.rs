@@ -3,36 +3,37 @@
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use basic_agent_autopilot::database_server;
-use basic_agent_autopilot::ports::{self, Forwarder};
-use basic_agent_autopilot::supervisor::Supervisor;
+use basic_agent_app::database_server;
+use basic_agent_app::supervisor::Supervisor;
+use basic_agent_cluster::clock::ClockGuard;
+use basic_agent_cluster::error::RunError;
+use basic_agent_cluster::keys::Keys;
+use basic_agent_cluster::members::readiness;
+use basic_agent_cluster::operations::{self, AuditLog, ConflictLatch, Operations};
+use basic_agent_cluster::routing::budget::{self, ProxyBudget};
+use basic_agent_cluster::routing::targets::Targets;
+use basic_agent_cluster::routing::{self, health, probes};
+use basic_agent_cluster::scrub::Scrub;
+use basic_agent_cluster::servers::Registry;
+use basic_agent_cluster::stores::admission::Admission;
+use basic_agent_cluster::stores::hold::{self, Holds};
+use basic_agent_cluster::stores::isolation::Isolation;
+use basic_agent_cluster::stores::primary::OpenedPrimary;
+use basic_agent_cluster::stores::{adoption, database, directories, primary, voting, witnesses};
+use basic_agent_cluster::tasks::Tasks;
+use basic_agent_cluster::tunnel::client::PortTunnels;
+use basic_agent_cluster::tunnel::relay::Relay;
 use basic_agent_config::{Config, RunOn};
-use basic_agent_control::clock::ClockGuard;
-use basic_agent_control::keys::Keys;
-use basic_agent_control::operations::{self, AuditLog, ConflictLatch, Operations};
-use basic_agent_control::scrub::Scrub;
-use basic_agent_control::servers::Registry;
-use basic_agent_links::Links;
+use basic_agent_delivery::links::Links;
 use basic_agent_observe::traces::Traces;
-use basic_agent_peer::link::{LinkKeys, LinkStream};
-use basic_agent_peer::{Protocol, Routes};
-use basic_agent_rollout::splits::{self, Splits};
-use basic_agent_wiring::PortTunnels;
-use basic_agent_wiring::budget::{self, ProxyBudget};
-use basic_agent_wiring::error::RunError;
-use basic_agent_wiring::hold::{self, Holds};
-use basic_agent_wiring::isolation::Isolation;
-use basic_agent_wiring::primary::OpenedPrimary;
-use basic_agent_wiring::relay::Relay;
-use basic_agent_wiring::targets::Targets;
-use basic_agent_wiring::tasks::Tasks;
-use basic_agent_wiring::{
-    adoption, database, directories, health, primary, probes, readiness, routing, voting, witnesses,
-};
+use basic_agent_release::splits::{self, Splits};
+use basic_agent_site::ports::{self, Forwarder};
 use basic_balancer::{Balancer, Proxy, RunningProxy, Target};
+use basic_database::Primary;
 use basic_directories::Directories;
-use basic_primary::Primary;
-use basic_sql::Database;
+use basic_peer::link::{LinkKeys, LinkStream};
+use basic_peer::{Protocol, Routes};
+use basic_rows::Database;
 use basic_writer::Voter;
 use tokio::sync::{mpsc, watch};
 
@@ -74,6 +75,7 @@ impl Traffic {
         opened: OpenedTraffic,
         settings: &Config,
         reloaded: &watch::Receiver<Arc<Config>>,
+        admission: &Admission,
         draining: watch::Receiver<bool>,
         closed: watch::Receiver<bool>,
         tasks: &mut Tasks,
@@ -107,13 +109,13 @@ impl Traffic {
             tasks.spawn("voting", voting);
         }
         if let Some(voter) = voter.clone() {
-            let watching = basic_agent_wiring::packet_loss::watch(
+            let watching = basic_agent_cluster::members::packet_loss::watch(
                 voter.clone(),
                 core.connector.clone(),
                 core.conditions.clone(),
             );
             tasks.spawn("packet loss", watching);
-            let pausing = basic_agent_wiring::pause::follow(records.clone(), voter);
+            let pausing = basic_agent_cluster::stores::pause::follow(records.clone(), voter);
             tasks.spawn("pause of failover", pausing);
         }
         let (latch, clock, scrub) = start_guards(settings, &core, tasks)?;
@@ -178,14 +180,18 @@ impl Traffic {
         }
         tasks.spawn(PORTS_TASK, forwarder.clone().run(draining.clone()));
         let local = forwarder.clone();
-        let relay = Relay::new(app.clone(), settings.proxy.connect_timeout, draining)
-            .with_ports(Arc::new(move |port, from| {
-                Box::pin(local.clone().connect_for_peer(port, from))
-            }))
-            .with_passthrough(settings.public.is_passthrough())
-            .with_resources(budget.resources())
-            .with_threads(NonZeroUsize::new(settings.proxy.workers.into()))
-            .with_holds(holds.clone());
+        let relay = Relay::new(
+            app.clone(),
+            settings.proxy.connect_timeout,
+            draining.clone(),
+        )
+        .with_ports(Arc::new(move |port, from| {
+            Box::pin(local.clone().connect_for_peer(port, from))
+        }))
+        .with_passthrough(settings.public.is_passthrough())
+        .with_resources(budget.resources())
+        .with_threads(NonZeroUsize::new(settings.proxy.workers.into()))
+        .with_holds(holds.clone());
         tasks.spawn(RELAY_TASK, relay.serve(incoming_app));
         if !settings.node.is_witness() && !settings.node.is_dormant() {
             tasks.spawn(
@@ -204,6 +210,9 @@ impl Traffic {
         );
         // Before there is anybody to send requests to, clients wait in the kernel's queue.
         readiness::discover(settings, core.advertised, cluster, replica).await;
+        let (conditions, rpc) = (core.conditions.clone(), core.rpc.clone());
+        let applying = admission.clone().run(conditions, rpc, core.advertised);
+        tasks.spawn("admission", applying);
         let operations = Operations::new(
             cluster.clone(),
             replica.clone(),
@@ -229,7 +238,18 @@ impl Traffic {
         let links = start_links(settings, &core, &keys, audit, &database, link_port, tasks)?;
         if let Some(opened) = opened_primary {
             let running = opened.run(core.advertised, records.clone(), directories.clone());
-            tasks.spawn("database server", running);
+            let has_database = settings.database.is_primary();
+            let (admission, mut draining) = (admission.clone(), draining);
+            tasks.spawn("database server", async move {
+                // Without the cluster's database, this node must not count as a standby. The agent's stop needs the task.
+                if !has_database {
+                    tokio::select! {
+                        () = admission.allowed() => {}
+                        _ = draining.wait_for(|is_draining| *is_draining) => {}
+                    }
+                }
+                running.await;
+            });
         }
         roles.writer.databases().allow_start();
         // A link decides which id offsets the database may use.
@@ -269,7 +289,7 @@ impl Traffic {
         let traces = features::observe::traces(settings, &core, tasks)?;
         let proxy = proxy.with_tracer(traces.clone().map(|traces| traces as _));
         let proxy = match roles
-            .gate(database.as_ref(), settings, &core.conditions)
+            .gate(database.as_ref(), settings, &core.conditions, admission)
             .await
         {
             Some(gate) => proxy.with_write_gate(gate),
@@ -343,7 +363,7 @@ fn start_links(
     tasks: &mut Tasks,
 ) -> Result<Arc<Links>, RunError> {
     let is_per_node = settings.database.is_per_node();
-    let links = Links::open(basic_agent_links::Parts {
+    let links = Links::open(basic_agent_delivery::links::Parts {
         config: settings.clone(),
         cluster: core.cluster.clone(),
         replica: core.replica.clone(),
@@ -447,7 +467,7 @@ fn start_routing(
     tasks.spawn(
         "endpoints",
         routing::feed_balancer(
-            cluster.clone(),
+            core.conditions.clone(),
             registry.clone(),
             balancer.clone(),
             replica.clone(),

@@ -2,23 +2,25 @@
 
 use std::sync::Arc;
 
-use basic_agent_autopilot::database_server;
-use basic_agent_autopilot::jobs::Jobs;
-use basic_agent_autopilot::placement::Placement;
-use basic_agent_autopilot::supervisor::{self, Supervisor, Surroundings};
+use basic_agent_app::database_server;
+use basic_agent_app::jobs::Jobs;
+use basic_agent_app::placement::Placement;
+use basic_agent_app::supervisor::{self, Supervisor, Surroundings};
+use basic_agent_cluster::conditions::Conditions;
+use basic_agent_cluster::error::RunError;
+use basic_agent_cluster::stores::admission::Admission;
+use basic_agent_cluster::stores::databases::{self, Databases};
+use basic_agent_cluster::stores::redis::{self, RedisNode};
+use basic_agent_cluster::stores::{database, primary};
+use basic_agent_cluster::tasks::Tasks;
+use basic_agent_cluster::writer::{self, Writer};
 use basic_agent_config::{Config, RunOn};
-use basic_agent_control::conditions::Conditions;
-use basic_agent_wiring::databases::{self, Databases};
-use basic_agent_wiring::error::RunError;
-use basic_agent_wiring::redis::{self, RedisNode};
-use basic_agent_wiring::tasks::Tasks;
-use basic_agent_wiring::writer::{self, Writer};
-use basic_agent_wiring::{database, primary};
 use basic_balancer::{Target, WriteGate};
+use basic_database::Primary;
+use basic_database_types::Barrier;
 use basic_directories::Directories;
 use basic_os::process::User;
-use basic_primary::Primary;
-use basic_sql::{Barrier, Database};
+use basic_rows::Database;
 use basic_writer::Voter;
 use tokio::sync::watch;
 
@@ -139,6 +141,7 @@ impl Roles {
         database: Option<&Database>,
         settings: &Config,
         conditions: &Conditions,
+        admission: &Admission,
     ) -> Option<Arc<dyn WriteGate>> {
         let gate = match self.primary.clone() {
             Some(primary) if self.only_on_writer => writer::admitting_gate(primary),
@@ -148,7 +151,7 @@ impl Roles {
             None => return None,
         };
         Some(if self.only_on_writer {
-            writer::only_on_ready_writer(gate, conditions.clone())
+            writer::only_on_ready_writer(gate, conditions.clone(), admission.clone())
         } else {
             gate
         })

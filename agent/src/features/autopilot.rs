@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use basic_agent_api::{self as api, Features};
-use basic_agent_autopilot::containers::Containers;
-use basic_agent_autopilot::scaling::Advisor;
+use basic_agent_app::containers::Containers;
+use basic_agent_app::syntax::parse_env;
 use basic_agent_backup::drill::Drills;
 use basic_agent_backup::safety::SafetyMonitor;
 use basic_agent_backup::schedule::ClusterBackups;
-use basic_agent_backup::service::{CurrentBackups, Flusher, Node, Service};
-use basic_agent_rollout::files::parse_env;
-use basic_agent_wiring::tasks::Tasks;
+use basic_agent_backup::service::{CurrentBackups, Node, Service};
+use basic_agent_cluster::backups::Flusher;
+use basic_agent_cluster::tasks::Tasks;
+use basic_agent_observe::scaling::Advisor;
 
 use super::Context;
 use crate::agent::core::Core;
@@ -49,7 +50,8 @@ pub(super) fn start(
         .push(api::jobs::routes(jobs, writer, context.audit.clone()));
     let pause = api::pause::routes(core.records.clone(), context.audit.clone());
     features.routes.push(pause);
-    let backups = start_backups(context, tasks, features);
+    let mirror = hosts.as_ref().map(|hosts| hosts.mirror.clone());
+    let backups = start_backups(context, mirror, tasks, features);
     let advisor = Advisor::new(
         &settings.scaling,
         core.cluster.clone(),
@@ -61,7 +63,8 @@ pub(super) fn start(
         features.monitored.push(advisor.clone());
         advisor
     });
-    let flusher = Flusher::new(backups.clone(), core.cluster.clone(), core.rpc.clone());
+    backups.serve_flushes(&core.rpc);
+    let flusher = Flusher::new(core.cluster.clone(), core.rpc.clone());
     features.routes.extend([
         api::handover::routes(
             context.roles.writer.clone(),
@@ -78,6 +81,7 @@ pub(super) fn start(
 /// Starts the scheduled and continuous backups, their drills, and the report on the data's safety.
 fn start_backups(
     context: &Context<'_>,
+    mirror: Option<Arc<basic_agent_mirror::node::Mirror>>,
     tasks: &mut Tasks,
     features: &mut Features,
 ) -> CurrentBackups {
@@ -104,11 +108,9 @@ fn start_backups(
         databases: roles.writer.databases().clone(),
         directories: context.directories.cloned(),
         redis: roles.writer.redis().clone(),
-        mirror: roles
-            .placement
-            .as_ref()
-            .and_then(|placement| placement.mirror())
-            .map(|mirror| mirror.clone() as _),
+        mirror: mirror
+            .filter(|_| roles.placement.is_some())
+            .map(|mirror| mirror as _),
     });
     let backups = service.current();
     let drills = Drills::new(

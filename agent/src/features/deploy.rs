@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use basic_agent_api::Features;
-use basic_agent_autopilot::error_rate::ErrorRate;
-use basic_agent_autopilot::fingerprint::{self, Fingerprints};
-use basic_agent_autopilot::proof::Proofs;
-use basic_agent_inspect::site::watch::SiteWatch;
-use basic_agent_wiring::tasks::Tasks;
+use basic_agent_app::error_rate::ErrorRate;
+use basic_agent_cluster::tasks::Tasks;
+use basic_agent_release::fingerprint::{self, Fingerprints};
+use basic_agent_release::proof::Proofs;
+use basic_agent_site::watch::SiteWatch;
 
 use super::Context;
 

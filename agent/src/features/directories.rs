@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use basic_agent_api::{self as api, Features};
-use basic_agent_wiring::directories::operate::Operator;
-use basic_agent_wiring::directories::origins;
-use basic_agent_wiring::error::RunError;
-use basic_agent_wiring::tasks::Tasks;
+use basic_agent_cluster::error::RunError;
+use basic_agent_cluster::stores::directories::operate::Operator;
+use basic_agent_cluster::stores::directories::origins;
+use basic_agent_cluster::tasks::Tasks;
 
 use super::Context;
 

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use basic_agent_api::{self as api, Features};
+use basic_agent_cluster::error::RunError;
+use basic_agent_cluster::operations::Actor;
+use basic_agent_cluster::settings;
+use basic_agent_cluster::tasks::Tasks;
 use basic_agent_config::RunOn;
-use basic_agent_control::operations::Actor;
-use basic_agent_rollout::files::{Delivery, Restart, RestartFailure, Turn};
-use basic_agent_wiring::error::RunError;
-use basic_agent_wiring::settings;
-use basic_agent_wiring::tasks::Tasks;
+use basic_agent_release::files::{Delivery, Restart, RestartFailure, Turn};
 
 use super::Context;
 
@@ -39,7 +39,7 @@ pub(super) async fn start(
         };
         tasks.spawn("file delivery", delivery.start());
     }
-    let routes = api::files::routes(files.clone(), context.core.replicas.clone());
+    let routes = api::files::routes(files.clone());
     features.routes.push(routes);
     features.monitored.push(Arc::new(files.clone()));
     Ok(())

@@ -1,9 +1,9 @@
 //! The inspection of the app, and the settings that `join --detect` asks for.
 
 use basic_agent_api::{self as api, Features};
-use basic_agent_inspect::periodic::Inspections;
-use basic_agent_wiring::choices;
-use basic_agent_wiring::tasks::Tasks;
+use basic_agent_cluster::settings::choices;
+use basic_agent_cluster::tasks::Tasks;
+use basic_agent_mirror::coverage::periodic::Inspections;
 
 use super::Context;
 

@@ -1,11 +1,11 @@
 //! The comparison of the hosts, and the mirror.
 
 use basic_agent_api::Features;
+use basic_agent_cluster::tasks::Tasks;
 use basic_agent_mirror::Hosts;
 use basic_agent_mirror::Parts;
 use basic_agent_mirror::comparison::Comparison;
 use basic_agent_mirror::node::Mirror;
-use basic_agent_wiring::tasks::Tasks;
 
 use super::Context;
 
@@ -22,7 +22,7 @@ pub(super) fn start(
     let parts = Parts {
         settings: context.reloader.loaded(),
         rpc: context.core.rpc.clone(),
-        files: context.files.clone(),
+        files: std::sync::Arc::new(context.files.clone()),
         writer: context.roles.writer.clone(),
         conditions: context.core.conditions.clone(),
         deployments: context.deployments.clone(),
@@ -38,7 +38,7 @@ pub(super) fn start(
     tasks.spawn("mirror", mirror.clone().run());
     features.monitored.push(mirror.clone());
     if let Some(placement) = &context.roles.placement {
-        placement.include_mirror(mirror.clone());
+        placement.include_code(mirror.clone());
     }
     Some(Hosts { comparison, mirror })
 }

@@ -19,26 +19,26 @@ mod splits;
 use std::sync::Arc;
 
 use basic_agent_api::Features;
-use basic_agent_autopilot::apps::Apps;
-use basic_agent_autopilot::deploy::Deployments;
-use basic_agent_autopilot::rollout::Rollouts;
+use basic_agent_app::apps::Apps;
 use basic_agent_backup::service::CurrentBackups;
+use basic_agent_cluster::error::RunError;
+use basic_agent_cluster::operations::{AuditLog, Operations};
+use basic_agent_cluster::routing::budget::ProxyBudget;
+use basic_agent_cluster::settings::reload::Reloader;
+use basic_agent_cluster::tasks::Tasks;
 use basic_agent_config::Config;
-use basic_agent_control::operations::{AuditLog, Operations};
-use basic_agent_links::Links;
+use basic_agent_delivery::links::Links;
 use basic_agent_observe::monitor::Monitor;
 use basic_agent_observe::series::Series;
 use basic_agent_observe::traces::Traces;
-use basic_agent_rollout::files::Files;
-use basic_agent_rollout::splits::Splits;
-use basic_agent_wiring::budget::ProxyBudget;
-use basic_agent_wiring::error::RunError;
-use basic_agent_wiring::reload::Reloader;
-use basic_agent_wiring::tasks::Tasks;
+use basic_agent_release::deploy::Deployments;
+use basic_agent_release::files::Files;
+use basic_agent_release::rollout::Rollouts;
+use basic_agent_release::splits::Splits;
 use basic_balancer::Balancer;
 use basic_balancer::metrics::ProxyMetrics;
 use basic_directories::Directories;
-use basic_sql::Database;
+use basic_rows::Database;
 use tokio::sync::{Semaphore, watch};
 
 use crate::agent::core::Core;
@@ -59,7 +59,7 @@ pub(crate) struct Context<'a> {
     pub(crate) apps: &'a Arc<Apps>,
     pub(crate) deployments: &'a Arc<Deployments>,
     pub(crate) rollouts: &'a Arc<Rollouts>,
-    pub(crate) forwarder: &'a Arc<basic_agent_autopilot::ports::Forwarder>,
+    pub(crate) forwarder: &'a Arc<basic_agent_site::ports::Forwarder>,
     pub(crate) roles: &'a Roles,
     pub(crate) core: &'a Core,
     pub(crate) monitor: &'a Monitor,
@@ -95,14 +95,7 @@ pub(crate) async fn start(
     let hosts = mirror::start(context, tasks, &mut features);
     let backups = autopilot::start(context, hosts.clone(), tasks, &mut features);
     let inspections = inspection::start(context, tasks, &mut features);
-    let public = public::start(
-        context,
-        (&inspections, &backups),
-        hosts,
-        tasks,
-        &mut features,
-    )
-    .await;
+    let public = public::start(context, &inspections, hosts, tasks, &mut features).await;
     deploy::start(context, public, tasks, &mut features);
     directories::start(context, tasks, &mut features)?;
     restores::start(context, tasks, &mut features)?;

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use basic_agent_api::{self as api, Features};
+use basic_agent_cluster::error::RunError;
+use basic_agent_cluster::members::attendance::Attendance;
+use basic_agent_cluster::stores::admission::Refusals;
+use basic_agent_cluster::tasks::Tasks;
 use basic_agent_config::Config;
 use basic_agent_observe::alerts::Alerts;
 use basic_agent_observe::builds::Builds;
 use basic_agent_observe::logs::Logs;
 use basic_agent_observe::nodes::Nodes;
 use basic_agent_observe::traces::Traces;
-use basic_agent_wiring::attendance::Attendance;
-use basic_agent_wiring::error::RunError;
-use basic_agent_wiring::tasks::Tasks;
 
 use super::Context;
 use crate::agent::core::Core;
@@ -75,6 +76,8 @@ pub(super) fn start(
 
     let attendance = Attendance::new(cluster.clone(), context.core.records.clone());
     features.monitored.push(Arc::new(attendance));
+    let refusals = Refusals(context.core.conditions.clone());
+    features.monitored.push(Arc::new(refusals));
 
     let nodes = Nodes::new(context.monitor.clone(), rpc.clone());
     features.routes.push(api::nodes::routes(nodes));

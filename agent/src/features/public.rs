@@ -3,20 +3,21 @@
 use std::sync::Arc;
 
 use basic_agent_api::Features;
-use basic_agent_autopilot::ports::sampling;
-use basic_agent_autopilot::proof::{self, Proofs};
-use basic_agent_backup::service::{CurrentBackups, Flusher};
-use basic_agent_https::Adopted;
-use basic_agent_inspect::periodic::Inspections;
-use basic_agent_inspect::site::watch::{self as site, SiteCertificate, SiteWatch};
-use basic_agent_wiring::tasks::Tasks;
+use basic_agent_cluster::backups::Flusher;
+use basic_agent_cluster::tasks::Tasks;
+use basic_agent_mirror::coverage::periodic::Inspections;
+use basic_agent_release::proof::{self, Proofs};
+use basic_agent_site::https::Adopted;
+use basic_agent_site::ports::sampling;
+use basic_agent_site::watch as site;
+use basic_agent_site::watch::{SiteCertificate, SiteWatch};
 
 use super::Context;
 
 /// The web server's files have been read when this returns.
 pub(super) async fn start(
     context: &Context<'_>,
-    (inspections, backups): (&Inspections, &CurrentBackups),
+    inspections: &Inspections,
     hosts: Option<basic_agent_mirror::Hosts>,
     tasks: &mut Tasks,
     features: &mut Features,
@@ -53,7 +54,7 @@ pub(super) async fn start(
         rpc: core.rpc.clone(),
         records: core.records.clone(),
         writer: context.roles.writer.clone(),
-        flusher: Flusher::new(backups.clone(), core.cluster.clone(), core.rpc.clone()),
+        flusher: Flusher::new(core.cluster.clone(), core.rpc.clone()),
         supervisor: context.apps.supervisor().clone(),
         forwarder: context.forwarder.clone(),
         site: site.clone(),

@@ -1,11 +1,11 @@
 //! Hot reload of the agent's own settings, from its file and from the cluster-wide one.
 
 use basic_agent_api::{self as api, Features};
-use basic_agent_api_types::files::FileId;
+use basic_agent_cluster::settings::reload::Reloader;
+use basic_agent_cluster::tasks::Tasks;
 use basic_agent_config::SHARED_SETTINGS;
-use basic_agent_rollout::files::Follower;
-use basic_agent_wiring::reload::Reloader;
-use basic_agent_wiring::tasks::Tasks;
+use basic_agent_release::files::Follower;
+use basic_agent_types::files::FileId;
 
 use super::Context;
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use basic_agent_api::{self as api, Features};
 use basic_agent_backup::standby::StandbySite;
 use basic_agent_backup::unfinished::Unfinished;
-use basic_agent_control::generation::Replacement;
-use basic_agent_wiring::error::RunError;
-use basic_agent_wiring::generations::Replaced;
-use basic_agent_wiring::tasks::Tasks;
+use basic_agent_cluster::error::RunError;
+use basic_agent_cluster::generation::Replacement;
+use basic_agent_cluster::members::generations::Replaced;
+use basic_agent_cluster::tasks::Tasks;
 
 use super::Context;
 

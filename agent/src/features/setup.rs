@@ -1,11 +1,11 @@
 //! This node's part in the `join`, `configure` and `uninstall` of other hosts.
 
 use basic_agent_api::Features;
+use basic_agent_cluster::error::RunError;
+use basic_agent_cluster::tasks::Tasks;
 use basic_agent_setup::configure::follower::Follower;
 use basic_agent_setup::reach;
 use basic_agent_setup::uninstall::departure;
-use basic_agent_wiring::error::RunError;
-use basic_agent_wiring::tasks::Tasks;
 
 use super::Context;
 

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use basic_agent_api::{self as api, Features};
+use basic_agent_cluster::error::RunError;
+use basic_agent_cluster::tasks::Tasks;
 use basic_agent_config::Config;
 use basic_agent_config::sink::SinkSource;
 use basic_agent_delivery::sinks::{Parts, Sinks};
-use basic_agent_wiring::error::RunError;
-use basic_agent_wiring::tasks::Tasks;
-use basic_sql::Database;
+use basic_rows::Database;
 use tokio::sync::watch;
 
 use super::Context;

@@ -2,9 +2,9 @@
 //! routes to which the proxy responds itself. It also forwards the ports of the stores, which the app needs when it starts.
 
 use basic_agent_api::{self as api, Features};
-use basic_agent_api_types::files::FileId;
-use basic_agent_wiring::forwarding::Forwarding;
-use basic_agent_wiring::tasks::Tasks;
+use basic_agent_cluster::routing::forwarding::Forwarding;
+use basic_agent_cluster::tasks::Tasks;
+use basic_agent_types::files::FileId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Traffic splits and migrations.
 
 use basic_agent_api::{self as api, Features};
-use basic_agent_wiring::tasks::Tasks;
+use basic_agent_cluster::tasks::Tasks;
 
 use super::Context;
 

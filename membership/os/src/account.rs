@@ -81,7 +81,7 @@ impl Account {
 pub fn name_of(user: u32) -> io::Result<Option<String>> {
     match local_name_of(user) {
         Some(name) => Ok(Some(name)),
-        None => Ok(Account::find(&user.to_string())?.map(|it| it.name)),
+        None => Ok(Account::find(&user.to_string())?.map(|account| account.name)),
     }
 }
 
@@ -186,7 +186,7 @@ impl ParsedNames {
 fn user_named(name: &str) -> io::Result<Option<u32>> {
     let user = match local_users().id(name) {
         Some(user) => Some(user),
-        None => Account::find(name)?.map(|it| it.user),
+        None => Account::find(name)?.map(|account| account.user),
     };
     match user {
         Some(user) if name_of(user)?.as_deref() == Some(name) => Ok(Some(user)),

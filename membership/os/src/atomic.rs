@@ -78,7 +78,9 @@ pub fn sync_file(path: &Path) -> io::Result<()> {
 
 /// The directory of a file; the working directory for a bare name.
 pub fn directory_of(path: &Path) -> &Path {
-    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+    let parent = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty());
     parent.unwrap_or(Path::new("."))
 }
 

@@ -8,13 +8,13 @@ const PRODUCT: [&str; 4] = ["agent", "balancer", "membership", "sync"];
 #[test]
 fn only_this_crate_starts_programs() {
     let found = files_with(|statement| statement.contains("Command::new"));
-    assert!(found.is_empty(), "use basic_os::program in {found:#?}");
+    assert!(found.is_empty(), "use crate::program in {found:#?}");
 }
 
 #[test]
 fn only_this_crate_builds_a_systemctl_program() {
     let found = files_with(|statement| statement.contains("Program::new(\"systemctl\")"));
-    assert!(found.is_empty(), "use basic_os::unit in {found:#?}");
+    assert!(found.is_empty(), "use crate::unit in {found:#?}");
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn only_this_crate_syncs_directories() {
     // Code that has written a file still holds it, so only a directory is opened just to be synced.
     let found =
         files_with(|statement| statement.contains("open(") && statement.contains(".sync_all("));
-    assert!(found.is_empty(), "use basic_os::atomic in {found:#?}");
+    assert!(found.is_empty(), "use crate::atomic in {found:#?}");
 }
 
 /// The other crates' source files that have such a statement.

@@ -52,7 +52,7 @@ pub fn inherit() {
         if let Ok(Some(listener)) = passed.take_tcp_listener(index) {
             let address = listener.local_addr().ok();
             store.names.extend(address.map(name_of));
-            store.tcp.extend(address.map(|it| (it, listener)));
+            store.tcp.extend(address.map(|address| (address, listener)));
         } else if let Ok(Some(listener)) = passed.take_unix_listener(index) {
             store.names.insert(UNIX_NAME.to_owned());
             store.unix.push(listener);
@@ -96,10 +96,15 @@ pub fn tcp(
 pub fn inherited_unix(path: &Path) -> Option<UnixListener> {
     let is_there = |listener: &UnixListener| {
         let address = listener.local_addr();
-        address.is_ok_and(|it| it.as_pathname() == Some(path))
+        address.is_ok_and(|address| address.as_pathname() == Some(path))
     };
     // After a socket was bound anew, the last one is the one that has the file.
-    let found = with_store(|store| store.unix.extract_if(.., |it| is_there(it)).last())??;
+    let found = with_store(|store| {
+        store
+            .unix
+            .extract_if(.., |listener| is_there(listener))
+            .last()
+    })??;
     found.set_nonblocking(true).ok().map(|()| found)
 }
 
@@ -126,7 +131,7 @@ pub fn release_unused() {
 /// Lets all sockets close with the agent's own. From then on, none is kept.
 pub fn release_all() {
     let store = STORE.lock().unwrap_or_else(PoisonError::into_inner).take();
-    for name in store.into_iter().flat_map(|it| it.names) {
+    for name in store.into_iter().flat_map(|store| store.names) {
         remove(&name);
     }
 }
@@ -140,8 +145,10 @@ pub fn is_restarting() -> io::Result<bool> {
     }
     let jobs = systemctl(&["list-jobs", "--no-legend", UNIT]).run()?;
     // The columns are the job's number, its unit, its type and its state.
-    let mut types = jobs.lines().filter_map(|it| it.split_whitespace().nth(2));
-    Ok(types.any(|it| it == "restart"))
+    let mut types = jobs
+        .lines()
+        .filter_map(|line| line.split_whitespace().nth(2));
+    Ok(types.any(|job_type| job_type == "restart"))
 }
 
 impl Store {
@@ -179,7 +186,7 @@ fn bind_in_place_of_inherited(
     bind: impl Fn() -> io::Result<Vec<TcpListener>>,
 ) -> io::Result<Vec<TcpListener>> {
     let is_taken = |outcome: &io::Result<_>| {
-        (outcome.as_ref()).is_err_and(|it: &io::Error| it.kind() == io::ErrorKind::AddrInUse)
+        (outcome.as_ref()).is_err_and(|error: &io::Error| error.kind() == io::ErrorKind::AddrInUse)
     };
     let release = |store: &mut Store| store.release_inherited(|at| at.port() == port);
     let mut outcome = bind();

@@ -41,8 +41,8 @@ impl ShutdownGuard {
         let Some(own) = service_in(&cgroups) else {
             return Ok(None);
         };
-        let mut guarded = Vec::from_iter(units.iter().map(|&it| it.to_owned()));
-        for timer in units.iter().filter(|it| it.ends_with(".timer")) {
+        let mut guarded = Vec::from_iter(units.iter().map(|&unit| unit.to_owned()));
+        for timer in units.iter().filter(|unit| unit.ends_with(".timer")) {
             guarded.push(Timer::read(timer).await?.service);
         }
         let signal = signal(SignalKind::from_raw(rustix::process::Signal::URG.as_raw()))?;
@@ -63,7 +63,7 @@ impl ShutdownGuard {
                 "After={}",
                 guarded
                     .iter()
-                    .map(|it| with_suffix(it))
+                    .map(|unit| with_suffix(unit))
                     .collect::<Vec<_>>()
                     .join(" ")
             ),
@@ -83,7 +83,7 @@ impl ShutdownGuard {
         // The guard of an earlier process sends the signal too, when it ends.
         while self.signal.recv().await.is_some() {
             let state = systemctl(&["show", "--value", "--property", "SystemState"]).await;
-            if state.is_ok_and(|it| it.trim() == "stopping") {
+            if state.is_ok_and(|state| state.trim() == "stopping") {
                 return;
             }
         }
@@ -118,7 +118,7 @@ fn service_in(cgroups: &str) -> Option<&str> {
 fn with_suffix(unit: &str) -> String {
     let has_type = [".service", ".socket", ".timer", ".target"]
         .iter()
-        .any(|it| unit.ends_with(it));
+        .any(|suffix| unit.ends_with(suffix));
     if has_type {
         unit.to_owned()
     } else {

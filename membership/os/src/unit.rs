@@ -124,7 +124,7 @@ impl Unit {
         let link = Path::new("/run/systemd/units").join(format!("invocation:{}", run.get("Id")));
         while link
             .read_link()
-            .is_ok_and(|it| it.as_os_str() == run.get("InvocationID"))
+            .is_ok_and(|target| target.as_os_str() == run.get("InvocationID"))
         {
             sleep(POLL_INTERVAL).await;
         }

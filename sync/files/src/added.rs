@@ -71,6 +71,8 @@ pub enum OwnFiles {
 
 /// A directory's way from its addition to being settled.
 pub(crate) struct Addition {
+    /// The directory was not settled when the agent started.
+    pub(crate) was_unsettled: bool,
     state_dir: PathBuf,
     stage: watch::Sender<Stage>,
     own_files: Mutex<Option<OwnFiles>>,
@@ -294,6 +296,7 @@ impl Addition {
             Stage::Settled
         };
         Ok(Self {
+            was_unsettled: stage != Stage::Settled,
             state_dir: state_dir.to_owned(),
             stage: watch::Sender::new(stage),
             own_files: Mutex::default(),

@@ -139,16 +139,29 @@ impl Tree {
         let message = format!("the directory {} has not caught up yet", self.name);
         Err(io::Error::other(message))
     }
+
+    /// Like [`Tree::require_caught_up`], and also fails while the files may be a copy from before the directory was added.
+    pub(crate) fn require_backup_source(&self) -> io::Result<()> {
+        if self.addition.was_unsettled && !self.is_current() {
+            return Err(io::Error::other(format!(
+                "the directory {} is being added, and this node may not have the cluster's files yet",
+                self.name
+            )));
+        }
+        self.require_caught_up()
+    }
 }
 
 impl Directories {
     /// Starts reading all files. Reading fails if a replicated file cannot be read.
     ///
     /// # Errors
-    /// A directory is still being scanned or refilled.
+    /// A directory is still being scanned, refilled or added to the cluster.
     pub fn archive(&self) -> io::Result<Archive> {
         let (this, trees) = (self.clone(), &self.0.trees);
-        trees.iter().try_for_each(|tree| tree.require_caught_up())?;
+        trees
+            .iter()
+            .try_for_each(|tree| tree.require_backup_source())?;
         let (pipe, to) = io::pipe()?;
         let writer = std::thread::Builder::new().spawn(move || this.write(BufWriter::new(to)))?;
         Ok(Archive {
@@ -417,7 +430,7 @@ fn copy_database(tree: &Tree, key: &[u8], settings: &Settings) -> io::Result<(It
             size: 0,
             hash: [0; 32],
         },
-        mode: stat.permissions(),
+        mode: tree.root.existing(key)?.version_mode(&stat)?,
         modified: stat.modified,
         owner: tree.owners.of(&stat, &tree.root.stat()),
         ..Entry::default()

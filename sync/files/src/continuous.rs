@@ -79,7 +79,7 @@ impl Directories {
     ) -> io::Result<()> {
         cursor.omitted = Vec::from_iter(self.0.archiving.ignored_files());
         for tree in &self.0.trees {
-            tree.require_caught_up()?;
+            tree.require_backup_source()?;
             let (feed, head) = {
                 let index = tree.index();
                 (index.summary.feed, index.summary.head)

@@ -46,6 +46,7 @@ pub(crate) struct Entry {
     /// The latest earlier version of each other actor, newest first.
     pub(crate) ancestors: Vec<Stamp>,
     pub(crate) content: Content,
+    /// The permissions, and above them an ACL's mask: see [`basic_os::acl`].
     pub(crate) mode: u32,
     /// Nanoseconds since 1970.
     pub(crate) modified: i64,
@@ -54,6 +55,14 @@ pub(crate) struct Entry {
 }
 
 impl Content {
+    /// The file whose bytes `hasher` has taken.
+    pub(crate) fn of(hasher: &blake3::Hasher) -> Self {
+        Self::File {
+            size: hasher.count(),
+            hash: hasher.finalize().into(),
+        }
+    }
+
     /// Whether this is a file or a symbolic link.
     pub(crate) fn has_data(&self) -> bool {
         matches!(self, Self::File { .. } | Self::Link(_))

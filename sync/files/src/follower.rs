@@ -1,7 +1,8 @@
 //! Applies one peer's feed of a directory.
 //!
 //! An entry that cannot be stored does not stop the others. The stored cursor stays before it, and the session ends
-//! after a while, so that the next one tries it again.
+//! after a while, so that the next one tries it again. The version of a contested file is stored as a conflict, so it
+//! ends the session only once the contest is over.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,15 +10,17 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use crate::codec;
-use crate::entry::Key;
+use crate::entry::{Entry, Key};
 use crate::hold::Follower;
 use crate::index::Cursor;
+use crate::install::busy;
+use crate::recent::Recent;
 use crate::report::ProblemKind;
 use crate::root::require_space;
 use crate::source::HEARTBEAT;
 use crate::transfer::{self, Basis, DELTA_MIN, Received};
 use crate::tree::Tree;
-use crate::wire::{Applied, Blocking, Offer, Want};
+use crate::wire::{Applied, Blocking, Offer, Open, Want};
 
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// How long, and for how many files, it is remembered that a process was writing them here.
@@ -36,18 +39,45 @@ struct Claim<'a> {
     keys: Vec<Key>,
 }
 
+/// What a session remembers from one offer to the next.
+#[derive(Default)]
+struct Session {
+    /// The versions that wait until this node has finished writing their files.
+    contested: BTreeMap<Key, Entry>,
+    /// The files whose tails have not fitted this node's copy, so that they are fetched whole the next time.
+    mismatched: Recent<Key, ()>,
+}
+
+/// How the content of an entry is fetched.
+enum Fetch {
+    Whole(Option<Basis>),
+    /// With the hash state of the bytes that this node has.
+    Tail(Box<blake3::Hasher>),
+}
+
 pub(crate) fn follow(tree: &Tree, peer: &str, feed: u64, link: &mut Blocking) -> io::Result<()> {
     let stored = tree.index().summary.cursors.get(peer).copied();
     let stored = stored.filter(|cursor| cursor.feed == feed);
     codec::write(link, &stored.unwrap_or_default().position)?;
     let mut failed: Option<Instant> = None;
+    let mut session = Session::default();
     loop {
         link.timeout = 3 * HEARTBEAT;
         let offer: Offer = codec::read(link)?;
+        let open: Vec<Option<Open>> = if link.is_outdated {
+            vec![None; offer.entries.len()]
+        } else {
+            codec::read(link)?
+        };
+        if open.len() != offer.entries.len() {
+            return Err(codec::corrupt());
+        }
         link.timeout = TRANSFER_TIMEOUT;
         tree.pace()?;
-        let (applied, is_complete) = apply(tree, peer, link, &offer)?;
-        if !is_complete {
+        let (applied, is_complete) = apply(tree, peer, link, &offer, &open, &mut session)?;
+        let waiting = session.contested.len();
+        (session.contested).retain(|key, entry| matches!(tree.is_contested(key, entry), Ok(true)));
+        if !is_complete || session.contested.len() < waiting {
             failed.get_or_insert_with(Instant::now);
         }
         codec::write(link, &applied)?;
@@ -58,6 +88,7 @@ pub(crate) fn follow(tree: &Tree, peer: &str, feed: u64, link: &mut Blocking) ->
                 return Ok(());
             }
             Some(_) => {}
+            None if !session.contested.is_empty() => {}
             None => {
                 let mut index = tree.index();
                 // A rewind must not be undone.
@@ -76,27 +107,48 @@ fn apply(
     peer: &str,
     link: &mut Blocking,
     offer: &Offer,
+    open: &[Option<Open>],
+    session: &mut Session,
 ) -> io::Result<(Applied, bool)> {
     for (key, entry) in &offer.entries {
         if (tree.index().get(key)?).is_none_or(|it| entry.wins_over(&it.entry)) {
             tree.await_databases(key, entry);
         }
     }
+    // An error in these checks is reported when the entry is installed.
+    let is_contested = |((key, entry), open): (&(Key, Entry), &Option<Open>)| {
+        open.is_some() && matches!(tree.is_contested(key, entry), Ok(true))
+    };
+    let contested = Vec::from_iter(offer.entries.iter().zip(open).map(is_contested));
     let is_needed = |number: &usize| {
         let (key, entry) = &offer.entries[*number];
-        // An error here is reported when the entry is installed.
-        tree.needs_content(key, entry).unwrap_or(false)
+        if contested[*number] {
+            !tree.has_contested(key, entry)
+        } else {
+            tree.needs_content(key, entry).unwrap_or(false)
+        }
     };
     let mut needed: Vec<_> = (0..offer.entries.len()).filter(is_needed).collect();
     let keys = needed.iter().map(|number| offer.entries[*number].0.clone());
     let _claim = Claim::new(tree, peer, keys.collect(), link)?;
     needed.retain(is_needed);
+    let mut tails = BTreeMap::new();
+    for &number in &needed {
+        let (key, entry) = &offer.entries[number];
+        let has_mismatched = session.mismatched.remove(key).is_some();
+        if open[number].is_some_and(|open| open.is_appended) && !has_mismatched {
+            let base = tree.base_for(key, entry, contested[number]);
+            tails.extend(base.map(|base| (number, Box::new(base))));
+        }
+    }
+    let offsets = BTreeMap::from_iter(tails.iter().map(|(number, base)| (*number, base.count())));
+    let offset = |number: &usize| offsets.get(number).copied().unwrap_or(0);
     let mut refused = BTreeMap::new();
     if !needed.is_empty() {
         let root = tree.root.open()?;
         let mut total = 0;
         needed.retain(|&number| {
-            let size = offer.entries[number].1.content.size();
+            let size = offer.entries[number].1.content.size() - offset(&number);
             if require_space(&root, size.saturating_add(total)).is_err() {
                 tree.release_displaced();
             }
@@ -106,40 +158,78 @@ fn apply(
         });
     }
 
-    let mut bases = Vec::new();
+    let mut fetches = BTreeMap::new();
     let wants = needed.iter().map(|&number| {
         let (key, entry) = &offer.entries[number];
-        let old = (entry.content.size() >= DELTA_MIN).then(|| tree.open_copy(key));
+        let tail = tails.remove(&number).map(Fetch::Tail);
+        let old =
+            (tail.is_none() && entry.content.size() >= DELTA_MIN).then(|| tree.open_copy(key));
         let mut basis = old.and_then(|file| file.and_then(Basis::read).ok());
         let ids = basis.as_mut().map(|basis| std::mem::take(&mut basis.ids));
-        bases.push((number, basis));
+        fetches.insert(number, tail.unwrap_or(Fetch::Whole(basis)));
         Want {
             number,
             basis: ids.unwrap_or_default(),
         }
     });
     codec::write(link, &wants.collect::<Vec<_>>())?;
+    if !link.is_outdated {
+        codec::write(link, &Vec::from_iter(needed.iter().map(offset)))?;
+    }
 
     let (mut applied, mut is_complete) = (Applied::default(), true);
-    let mut bases = bases.into_iter().peekable();
     for (number, (key, entry)) in offer.entries.iter().enumerate() {
         link.check()?;
         let mut staged = refused.remove(&number).map_or(Ok(None), Err);
-        if let Some((_, basis)) = bases.next_if(|wanted| wanted.0 == number) {
-            let (received, bytes) = transfer::receive(link, tree.stage(), basis.as_ref())?;
+        let mut note_stale = || {
+            applied.stale.push(number);
+            if offset(&number) > 0 {
+                session.mismatched.insert(key.clone(), ());
+            }
+        };
+        if let Some(fetch) = fetches.remove(&number) {
+            let (received, bytes) = match fetch {
+                Fetch::Whole(basis) => transfer::receive(link, tree.stage(), basis.as_ref())?,
+                Fetch::Tail(base) => transfer::receive(link, tree.stage_tail(*base), None)?,
+            };
             tree.received_bytes.fetch_add(bytes, Relaxed);
             staged = match received {
                 Received::Whole(file) if file.content() == entry.content => Ok(Some(*file)),
                 Received::Unwritable(error) => Err(error),
                 Received::Whole(_) | Received::Aborted => {
-                    applied.stale.push(number);
+                    note_stale();
                     continue;
                 }
             };
         }
-        let error = (staged.and_then(|staged| tree.install(key, entry, staged))).err();
-        is_complete &= error.is_none();
-        applied.has_failed |= (error.as_ref()).is_some_and(|error| tree.fails_requests(key, error));
+        let stored = staged.and_then(|staged| {
+            if !contested[number] {
+                return tree.install_offered(key, entry, staged, open[number]);
+            }
+            staged.map_or(Ok(()), |staged| tree.keep_contested(key, entry, &staged))?;
+            Err(busy())
+        });
+        let error = stored.err();
+        match error.as_ref().map(io::Error::kind) {
+            Some(io::ErrorKind::Interrupted) => {
+                note_stale();
+                continue;
+            }
+            Some(io::ErrorKind::ResourceBusy) if open[number].is_some() => {
+                if session.contested.len() < BUSY_MAX {
+                    session.contested.insert(key.clone(), entry.clone());
+                } else {
+                    is_complete = false;
+                }
+            }
+            None => drop(session.contested.remove(key)),
+            Some(_) => is_complete = false,
+        }
+        let is_kept = |error: &io::Error| {
+            error.kind() == io::ErrorKind::ResourceBusy && open[number].is_some()
+        };
+        applied.has_failed |= (error.as_ref())
+            .is_some_and(|error| !is_kept(error) && tree.fails_requests(key, error));
         let (full, other): (Vec<_>, _) = error.iter().partition(|error| {
             use io::ErrorKind::{QuotaExceeded, StorageFull};
             matches!(error.kind(), StorageFull | QuotaExceeded)
@@ -152,7 +242,8 @@ fn apply(
 
 impl Tree {
     /// A failure counts against every request at the source. A file that stays open here, such as a
-    /// log, would fail them for good, so it counts only the first time. It stays in the report.
+    /// log, would fail them for good, so it counts only the first time. It stays in the report, and the
+    /// peer's version is kept as a conflict.
     fn fails_requests(&self, key: &[u8], error: &io::Error) -> bool {
         if error.kind() != io::ErrorKind::ResourceBusy {
             return true;

@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::entry::Key;
 use crate::lag::CopyWait;
+use crate::recent::Recent;
 use crate::report::ProblemKind;
 use crate::tree::Tree;
 use crate::watcher::{Purge, Unrecorded};
@@ -35,7 +36,7 @@ const PURGE_WAIT: Duration = Duration::from_millis(250);
 /// How much later than a request its estimated start may be.
 pub(crate) const START_ERROR: Duration = Duration::from_millis(50);
 pub(crate) const POLL: Duration = Duration::from_millis(100);
-const FILE_POLL: Duration = Duration::from_millis(2);
+pub(crate) const FILE_POLL: Duration = Duration::from_millis(2);
 
 /// Where the changes of a request are when its response is released. A greater value is a worse outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -56,8 +57,10 @@ pub(crate) struct Progress {
     pub(crate) own_change: Option<(u64, Instant)>,
     /// When the directory was last found wiped.
     pub(crate) wiped: Option<Instant>,
-    /// When a change was last left for later.
-    pub(crate) missed: Option<Instant>,
+    /// The files whose offered versions changed before they were sent, and had no successor in time.
+    pub(crate) missed: Recent<Key, ()>,
+    /// When a change was last found that cannot be copied.
+    pub(crate) dropped: Option<Instant>,
     pub(crate) followers: BTreeMap<String, Follower>,
     /// The nodes that do not replicate this directory.
     pub(crate) lacking: BTreeSet<String>,
@@ -82,11 +85,13 @@ pub(crate) struct Follower {
     pub(crate) is_silent: bool,
     /// Queries do not wait for it until then, because one has timed out.
     pub(crate) skipped_until: Option<Instant>,
+    /// Upgrade from 0.2.0: the follower runs that release.
+    pub(crate) is_outdated: bool,
 }
 
 /// A response that waits.
 pub(crate) struct Held<'a> {
-    sent: Instant,
+    pub(crate) sent: Instant,
     started: Instant,
     members: &'a watch::Receiver<Members>,
     /// The position that the other nodes must reach, once it is known.
@@ -132,8 +137,12 @@ impl Tree {
         };
         let mut is_recorded = true;
         let waiting = async {
-            if is_write && self.is_unwatched.load(Relaxed) && self.is_scanned() {
-                is_recorded = self.scan_unwatched().await;
+            if is_write
+                && self.is_unwatched.load(Relaxed)
+                && self.is_scanned()
+                && !self.scan_unwatched().await
+            {
+                return Outcome::Isolated;
             }
             let ticket = self.watcher.demand(is_write.then_some(sent));
             let is_unrelated = |purge: Purge| {
@@ -141,20 +150,18 @@ impl Tree {
                     || !is_write && purge.first < earliest(sent)
             };
             let gives_up = || self.watcher.purge(ticket).is_some_and(is_unrelated);
-            is_recorded &= self.await_ticket(ticket, gives_up).await;
+            is_recorded = self.await_ticket(ticket, gives_up).await;
             if !self.is_scanned() {
                 return Outcome::Isolated;
             }
             let open = self.await_writers(sent, is_write).await;
-            // The closed files come first, so that a peer's refusal of an open one is told from a real failure.
-            let outcome = self.await_own_changes(&mut held).await;
-            if open.is_empty() || outcome > Outcome::Pending {
-                outcome
-            } else if is_write {
-                outcome.max(self.copy_open_files(open, &mut held).await)
-            } else {
-                Outcome::Pending
+            if is_write && !self.has_outdated_follower(members) {
+                return self.copy_open_files(open, &mut held).await;
             }
+            let outcome = self.await_own_changes(&mut held).await;
+            let missed = self.progress.borrow().missed.keys_since(sent);
+            is_recorded &= open.is_empty() && missed.is_empty();
+            outcome
         };
         let outcome = timeout(limit(is_write), waiting).await;
         if let Some(position) = held.position.filter(|_| held.is_late()) {
@@ -164,12 +171,27 @@ impl Tree {
             return Outcome::Unknown;
         }
         let outcome = outcome.unwrap_or(Outcome::Isolated);
-        let may_miss_files = self.has_problem_since(ProblemKind::Unreadable, sent);
-        let has_missed = !is_recorded || self.progress.borrow().missed >= Some(sent);
-        match has_missed || is_write && may_miss_files {
-            true => outcome.max(Outcome::Pending),
-            false => outcome,
+        let has_dropped = self.progress.borrow().dropped >= Some(sent);
+        let may_miss_files = is_write && self.has_problem_since(ProblemKind::Unreadable, sent);
+        if has_dropped && is_write {
+            Outcome::Isolated
+        } else if has_dropped || may_miss_files || !is_recorded {
+            outcome.max(Outcome::Pending)
+        } else {
+            outcome
         }
+    }
+
+    /// Upgrade from 0.2.0: that release would copy an open file whole for each response, or refuse it.
+    fn has_outdated_follower(&self, members: &watch::Receiver<Members>) -> bool {
+        let progress = self.progress.borrow();
+        let mut outdated = (progress.followers.iter()).filter(|(_, follower)| follower.is_outdated);
+        outdated.any(|(node, _)| {
+            members
+                .borrow()
+                .get(node)
+                .is_some_and(|member| member.is_live)
+        })
     }
 
     /// Waits until the other nodes have the changes that this node has recorded since the request was sent.

@@ -16,7 +16,7 @@ use redb::{
 use tracing::warn;
 
 use crate::codec::{decode, encode};
-use crate::entry::{Entry, Key, now};
+use crate::entry::{Content, Entry, Key, now};
 use crate::root::Stat;
 
 /// The name carries the version of the format.
@@ -28,6 +28,7 @@ const CACHE_BYTES: usize = 16 << 20;
 /// Skips the positions that peers may have seen before a crash.
 const RESTART_GAP: u64 = 60_000_000_000;
 pub(crate) const PAGE: usize = 256;
+const SUPERSEDED_MAX: usize = 20_000;
 
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub(crate) struct Record {
@@ -68,6 +69,8 @@ pub(crate) struct Index {
     /// `None` removes the record.
     changes: BTreeMap<Key, Option<Record>>,
     feed: BTreeMap<u64, Key>,
+    /// The latest positions from which a newer content has moved a file to the end of the feed.
+    superseded: BTreeMap<u64, Key>,
 }
 
 /// The file of an index.
@@ -103,6 +106,16 @@ impl Index {
         entry: Entry,
         stat: Option<Stat>,
     ) -> io::Result<()> {
+        let is_file = |entry: &Entry| matches!(entry.content, Content::File { .. });
+        if let Some(old) = self
+            .get(key)?
+            .filter(|old| is_file(&old.entry) && is_file(&entry))
+        {
+            self.superseded.insert(old.position, key.to_vec());
+            if self.superseded.len() > SUPERSEDED_MAX {
+                self.superseded.pop_first();
+            }
+        }
         let position = now().max(self.summary.head + 1);
         let record = Record {
             entry,
@@ -148,6 +161,13 @@ impl Index {
             records.extend(current.map(|record| (key, record)));
         }
         Ok((records, end.unwrap_or(self.summary.head)))
+    }
+
+    /// The files that had a version after `position` and up to `end`, and now have a later one.
+    pub(crate) fn superseded(&self, position: u64, end: u64) -> impl Iterator<Item = &Key> {
+        let later = (self.superseded).range((Bound::Excluded(position), Bound::Unbounded));
+        let within = later.take_while(move |(former, _)| **former <= end);
+        within.map(|(_, key)| key)
     }
 
     /// The last keys in `from..to`, in descending order. Some may have no record.

@@ -1,7 +1,8 @@
 //! Applies a version that did not come from the directory itself: a peer's, or a restored one.
 //!
 //! Content is staged under a hidden name and renamed into place. Nothing is replaced before it is in the index, so a
-//! local change that the scanner has not reached yet competes like any other version.
+//! local change that the scanner has not reached yet competes like any other version. Only the tail of an open file is
+//! appended in place.
 
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom, Write};
@@ -11,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use basic_os::acl;
 use rustix::fs::{self, AtFlags, Mode, OFlags, RenameFlags, Timespec, Timestamps};
 use rustix::io::Errno;
 use tracing::{debug, info};
@@ -18,6 +20,7 @@ use tracing::{debug, info};
 use crate::entry::{Content, Entry, display, parents};
 use crate::ignore::STAGING_PREFIX;
 use crate::index::{Index, Record};
+use crate::reading::hash_until;
 use crate::root::{Place, Stat};
 use crate::scan::Reason;
 use crate::tree::Tree;
@@ -34,7 +37,10 @@ pub(crate) struct Staged {
     root: OwnedFd,
     name: String,
     file: Option<File>,
+    /// Has taken the base too.
     hasher: blake3::Hasher,
+    /// The content that precedes the staged bytes, if those are only a tail.
+    base: Option<Content>,
     progress: Arc<AtomicU64>,
     holder: Option<Holder>,
 }
@@ -51,6 +57,14 @@ impl Tree {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let file = fs::openat(&staged.root, &staged.name, flags, Mode::RUSR | Mode::WUSR)?;
         staged.file = Some(file.into());
+        Ok(staged)
+    }
+
+    /// Stages the bytes that follow those which `base` has taken.
+    pub(crate) fn stage_tail(&self, base: blake3::Hasher) -> io::Result<Staged> {
+        let mut staged = self.stage()?;
+        staged.base = Some(Content::of(&base));
+        staged.hasher = base;
         Ok(staged)
     }
 
@@ -75,7 +89,17 @@ impl Tree {
         &self,
         key: &[u8],
         entry: &Entry,
-        staged: Option<Staged>,
+        mut staged: Option<Staged>,
+    ) -> io::Result<()> {
+        self.try_install(key, entry, &mut staged)
+    }
+
+    /// Like [`Tree::install`], and leaves `staged` to the caller if it is not used, as with [`busy`].
+    pub(crate) fn try_install(
+        &self,
+        key: &[u8],
+        entry: &Entry,
+        staged: &mut Option<Staged>,
     ) -> io::Result<()> {
         if self.ignore.covers(key) {
             return Ok(());
@@ -102,19 +126,29 @@ impl Tree {
                 self.examine(key, Reason::Event)?;
                 continue;
             }
+            if let Some((whole, old)) = staged.as_ref().zip(record.as_ref())
+                && let Some(tail) = self.tail_for_open_file(key, old, whole)?
+                && let Some(place) = &place
+            {
+                match self.append(&mut index, key, place, entry, record.clone(), &tail) {
+                    // The file cannot be extended, so it is replaced after all.
+                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                    appended => {
+                        *staged = None;
+                        return appended;
+                    }
+                }
+            }
             return self.replace(
                 &mut index,
                 key,
                 place,
                 entry,
                 record.filter(|_| stat.is_some()),
-                staged,
+                staged.take(),
             );
         }
-        Err(io::Error::new(
-            io::ErrorKind::ResourceBusy,
-            "a process is writing it here, or it is a socket, a FIFO or a device",
-        ))
+        Err(busy())
     }
 
     /// Gives a process that is writing the file time to finish.
@@ -171,6 +205,9 @@ impl Tree {
             }
             Content::File { .. } => {
                 let staged = staged.ok_or_else(|| io::Error::other("the file has just changed"))?;
+                if staged.base.is_some() {
+                    return self.append(index, key, &place, entry, existing, &staged);
+                }
                 self.set_attributes(staged.file()?, entry)?;
                 Some(staged)
             }
@@ -225,6 +262,82 @@ impl Tree {
             _ => stat,
         });
         self.publish(index, key, entry.clone(), stat)
+    }
+
+    /// What `whole` adds to a file that a process here has open for writing. `None` unless it only adds to that.
+    ///
+    /// A replacement would leave that process with a nameless file, which a rotation of logs can no longer reach.
+    fn tail_for_open_file(
+        &self,
+        key: &[u8],
+        old: &Record,
+        whole: &Staged,
+    ) -> io::Result<Option<Staged>> {
+        let size = old.entry.content.size();
+        let is_open = |stat: Stat| self.is_open_inode(key, stat.inode);
+        if whole.base.is_some() || whole.content().size() <= size || !old.stat.is_some_and(is_open)
+        {
+            return Ok(None);
+        }
+        let mut file = whole.reopen()?;
+        let mut base = blake3::Hasher::new();
+        hash_until(&mut base, &file, size)?;
+        if Content::of(&base) != old.entry.content {
+            return Ok(None);
+        }
+        let mut tail = self.stage_tail(base)?;
+        file.seek(SeekFrom::Start(size))?;
+        io::copy(&mut file, &mut tail)?;
+        Ok(Some(tail))
+    }
+
+    /// Extends the file at the path by a tail.
+    fn append(
+        &self,
+        index: &mut Index,
+        key: &[u8],
+        place: &Place<'_>,
+        entry: &Entry,
+        existing: Option<Record>,
+        tail: &Staged,
+    ) -> io::Result<()> {
+        let old = existing.filter(|old| Some(&old.entry.content) == tail.base());
+        let old = old.and_then(|old| old.stat).ok_or_else(base_changed)?;
+        // Where the file cannot be linked or written, a whole version can still replace it.
+        let file = self.open_unobserved(place).map_err(|_| base_changed())?;
+        let written = |stat: Stat| (stat.inode, stat.size, stat.modified);
+        let found = fs::fstat(&file)?;
+        if written(found.into()) != written(old) || found.st_nlink != 1 {
+            return Err(base_changed());
+        }
+        self.journal.lock().begin_tail(key, entry);
+        let appended = io::copy(&mut tail.reopen()?, &mut &file);
+        if let Err(error) = appended.and_then(|_| self.set_attributes(&file, entry)) {
+            // The scanner would take a part of the tail for the app's change.
+            if !self.watcher.has_write(key) {
+                file.set_len(old.size)?;
+                fs::futimens(&file, &times(old.modified))?;
+            }
+            return Err(error);
+        }
+        // If the app has written meanwhile, the scanner must not take the file for this version.
+        let size = entry.content.size();
+        let stat = Stat {
+            size,
+            ..Stat::from(fs::fstat(&file)?)
+        };
+        self.publish(index, key, entry.clone(), Some(stat))
+    }
+
+    /// Opens a file for appending through a second, hidden name. inotify reports writes under the name that was opened,
+    /// and the scanner would read the whole file after each one that it takes for the app's.
+    fn open_unobserved(&self, place: &Place<'_>) -> io::Result<File> {
+        let alias = self.reserve()?;
+        let (root, name) = (&alias.root, &alias.name);
+        fs::linkat(&place.parent, place.name, root, name, AtFlags::empty())?;
+        let flags = (OFlags::WRONLY | OFlags::APPEND | OFlags::CLOEXEC)
+            | (OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY);
+        Ok(fs::openat(root, name, flags, Mode::empty())?.into())
     }
 
     /// Puts a database where nothing is. It stays out of the index.
@@ -327,15 +440,17 @@ impl Tree {
         Ok(())
     }
 
-    fn set_attributes(&self, file: impl AsFd, entry: &Entry) -> io::Result<()> {
+    pub(crate) fn set_attributes(&self, file: impl AsFd, entry: &Entry) -> io::Result<()> {
         if let Some((user, group)) = self.owners.ids(entry.owner.as_ref(), &self.root.stat()) {
             fs::fchown(&file, Some(user), Some(group))?;
         }
         if entry.content == Content::Directory {
-            return Ok(fs::fchmod(file, Mode::from_raw_mode(entry.mode & 0o3777))?);
+            fs::fchmod(&file, Mode::from_raw_mode(entry.mode & 0o3777))?;
+            return acl::restore_mask(file, entry.mode);
         }
         fs::fchmod(&file, Mode::from_raw_mode(entry.mode & 0o777))?;
-        Ok(fs::futimens(file, &times(entry))?)
+        acl::restore_mask(&file, entry.mode)?;
+        Ok(fs::futimens(file, &times(entry.modified))?)
     }
 
     /// Until the link has its owner it is root's, and [`basic_os::paths`] would follow it anywhere. So it is made in a
@@ -357,7 +472,7 @@ impl Tree {
         if let Some((user, group)) = self.owners.ids(entry.owner.as_ref(), &self.root.stat()) {
             fs::chownat(root, name, Some(user), Some(group), flags)?;
         }
-        fs::utimensat(root, name, &times(entry), flags)?;
+        fs::utimensat(root, name, &times(entry.modified), flags)?;
         Ok(staged)
     }
 
@@ -368,6 +483,7 @@ impl Tree {
             name: format!("{STAGING_PREFIX}{random:016x}"),
             file: None,
             hasher: blake3::Hasher::new(),
+            base: None,
             progress: self.staged_bytes.clone(),
             holder: None,
         })
@@ -375,18 +491,31 @@ impl Tree {
 }
 
 impl Staged {
-    /// Describes the content that has been written.
+    /// Describes the content that has been written, with its base.
     pub(crate) fn content(&self) -> Content {
-        Content::File {
-            size: self.hasher.count(),
-            hash: self.hasher.finalize().into(),
-        }
+        Content::of(&self.hasher)
+    }
+
+    pub(crate) fn hasher(&self) -> &blake3::Hasher {
+        &self.hasher
+    }
+
+    pub(crate) fn base(&self) -> Option<&Content> {
+        self.base.as_ref()
+    }
+
+    pub(crate) fn place(&self) -> io::Result<Place<'_>> {
+        Ok(Place {
+            parent: self.root.try_clone()?,
+            name: self.name.as_bytes(),
+        })
     }
 
     /// Appends zeros as a hole.
     pub(crate) fn skip(&mut self, zeros: &[u8]) -> io::Result<()> {
         self.record(zeros);
-        let (mut file, end) = (self.file()?, self.hasher.count());
+        let end = self.hasher.count() - self.base().map_or(0, Content::size);
+        let mut file = self.file()?;
         file.set_len(end)?;
         file.seek(SeekFrom::Start(end)).map(drop)
     }
@@ -438,6 +567,19 @@ impl Drop for Staged {
     }
 }
 
+/// The error for a path that cannot be replaced now.
+pub(crate) fn busy() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::ResourceBusy,
+        "a process is writing it here, or it is a socket, a FIFO or a device",
+    )
+}
+
+/// The error for a tail that cannot be appended, so that the whole version is needed.
+pub(crate) fn base_changed() -> io::Error {
+    io::Error::new(io::ErrorKind::Interrupted, "the file cannot be extended")
+}
+
 /// Creates and opens a directory that only the agent can enter.
 fn make_private(parent: &OwnedFd, name: &str) -> io::Result<OwnedFd> {
     fs::mkdirat(parent, name, Mode::RWXU)?;
@@ -461,10 +603,10 @@ fn rename(parent: &OwnedFd, name: &str, to: &Place<'_>, flags: RenameFlags) -> i
     }
 }
 
-fn times(entry: &Entry) -> Timestamps {
+fn times(modified: i64) -> Timestamps {
     let time = Timespec {
-        tv_sec: entry.modified.div_euclid(1_000_000_000),
-        tv_nsec: entry.modified.rem_euclid(1_000_000_000),
+        tv_sec: modified.div_euclid(1_000_000_000),
+        tv_nsec: modified.rem_euclid(1_000_000_000),
     };
     Timestamps {
         last_access: time,

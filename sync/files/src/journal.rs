@@ -3,6 +3,9 @@
 //! After a crash they identify the files that are newer than the stored index. Those would otherwise count as new
 //! versions of this node, and conflict with their own successors. The journal is not synced and may have gaps, so a
 //! version is used only for a file that has its content. The format is frames of [`crate::codec`], each a key and an entry.
+//!
+//! A tail is appended in place, so a crash can leave a part of it. Its version is therefore also written beforehand, under
+//! the key with [`APPENDING`] before it.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -11,6 +14,9 @@ use std::path::{Path, PathBuf};
 
 use crate::codec;
 use crate::entry::{Entry, Key};
+
+/// No path has this byte.
+const APPENDING: u8 = 0;
 
 pub(crate) struct Journal {
     path: PathBuf,
@@ -46,6 +52,18 @@ impl Journal {
         if let Some(file) = &mut self.file {
             let _ = codec::write(file, &(key, entry));
         }
+    }
+
+    /// Notes that the file is about to be extended to this version.
+    pub(crate) fn begin_tail(&mut self, key: &[u8], entry: &Entry) {
+        self.append(&[&[APPENDING], key].concat(), entry);
+    }
+
+    /// The version to which the file was being extended when the agent ended.
+    pub(crate) fn unfinished_tail(&self, key: &[u8]) -> Option<&Entry> {
+        let begun = self.recovered.get(&[&[APPENDING], key].concat())?;
+        let recorded = self.recovered.get(key);
+        (recorded.is_none_or(|recorded| begun.wins_over(recorded))).then_some(begun)
     }
 
     /// Begins a checkpoint.

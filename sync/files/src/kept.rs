@@ -9,13 +9,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Seek as _, SeekFrom};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use basic_os::acl::PERMISSIONS;
 use basic_os::paths::if_present;
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD};
@@ -87,6 +88,17 @@ impl VersionStore {
         stat: &Stat,
         deleted: Option<u64>,
     ) -> io::Result<()> {
+        self.add(key, place, stat, deleted).map(drop)
+    }
+
+    /// Like [`VersionStore::keep`], and returns the version's id.
+    pub(crate) fn add(
+        &self,
+        key: &[u8],
+        place: &Place<'_>,
+        stat: &Stat,
+        deleted: Option<u64>,
+    ) -> io::Result<u64> {
         let mut contents = self.contents.lock();
         let newest = contents.sizes.keys().next_back();
         let id = now().max(newest.map_or(0, |id| id + 1));
@@ -103,6 +115,19 @@ impl VersionStore {
         contents.add(id, stat.size, deleted, self.bytes_max);
         drop(contents);
         self.trim();
+        Ok(id)
+    }
+
+    /// Appends `tail` to a version of this size that was not deleted.
+    pub(crate) fn extend(&self, id: u64, size: u64, mut tail: File) -> io::Result<()> {
+        let mut contents = self.contents.lock();
+        let mut file = File::options().write(true).open(self.file(id))?;
+        if file.seek(SeekFrom::End(0))? != size || contents.sizes.get(&id) != Some(&size) {
+            return Err(io::Error::other("the kept version has changed"));
+        }
+        let added = io::copy(&mut tail, &mut file)?;
+        contents.sizes.insert(id, size + added);
+        contents.bytes += added;
         Ok(())
     }
 
@@ -227,7 +252,9 @@ pub(crate) fn duplicate(
     let (mut original, mut copy) = (place.file()?, File::create(path)?);
     io::copy(&mut original, &mut copy)?;
     let metadata = original.metadata()?;
-    copy.set_permissions(metadata.permissions())?;
+    copy.set_permissions(Permissions::from_mode(
+        place.version_mode(stat)? & PERMISSIONS,
+    ))?;
     // Only root may give a file away.
     let _ = std::os::unix::fs::fchown(&copy, Some(stat.user), Some(stat.group));
     copy.set_modified(metadata.modified()?)?;

@@ -8,13 +8,15 @@
 //! - `added`: a directory that becomes replicated in a running cluster.
 //! - `wipes`: distinguishes deletions from lost storage.
 //! - `source`, `follower`, `transfer`, `install`: move versions between nodes and apply them.
+//! - `reading`, `open_copies`, `recent`: files that stay open, on their own node and on the others.
 //! - `peers`, `calls`, `wire`, `codec`: connections and messages.
 //! - `hold`, `unclosed`, `catch_up`: the waits of a response, and of a starting node.
 //! - `lag`, `storage`: nodes that are too slow to be waited for, and file systems that take no files.
-//! - `root`, `ignore`, `databases`, `owners`: safe access to paths, and which of them are left alone.
+//! - `root`, `ignore`, `databases`, `owners`, `acl`: safe access to paths, and which of them are left alone.
 //! - `kept`, `versions`, `verify`, `archive`, `continuous`, `chunked`, `report`: the trash, conflicts and the operator's commands.
 //! - `mirror`: applies another cluster's continuous backup.
 
+mod acl;
 mod added;
 mod archive;
 mod calls;
@@ -36,9 +38,12 @@ mod kept;
 mod lag;
 mod maintenance;
 mod mirror;
+mod open_copies;
 mod owners;
 mod peers;
 mod publish;
+mod reading;
+mod recent;
 mod report;
 mod root;
 mod scan;

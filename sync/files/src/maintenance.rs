@@ -35,6 +35,7 @@ pub(crate) async fn run(tree: Arc<Tree>, members: watch::Receiver<Members>) {
             // A failure is reported as a problem of the index or of the directory.
             let _ = spawn_blocking(move || {
                 tree.release_displaced();
+                tree.readings.expire();
                 let _ = tree.check_storage();
                 tree.checkpoint()
             })

@@ -16,7 +16,7 @@ use tracing::debug;
 use crate::calls::{self, CALLS_MAX, Call, Request};
 use crate::hold::Outcome;
 use crate::tree::Tree;
-use crate::wire::{Blocking, Hello};
+use crate::wire::{Blocking, FEED_SUFFIX, Hello};
 use crate::{Directories, Members, Stream, codec, follower, source};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,13 +46,16 @@ impl Directories {
                     codec::send(&mut stream, &self.names()).await?;
                     calls::serve(&self, &peer, stream).await
                 }
-                Hello::Feed(name) => {
+                Hello::Feed(asked) => {
+                    let name = asked.strip_suffix(FEED_SUFFIX).unwrap_or(&asked);
+                    let is_outdated = name == asked;
                     let Some(tree) = self.0.trees.iter().find(|tree| tree.name == name) else {
                         return codec::send(&mut stream, &None::<u64>).await;
                     };
                     let session = timeout(HANDSHAKE_TIMEOUT, tree.session()).await?;
                     let (tree, peer) = (tree.clone(), peer.clone());
                     Blocking::run(stream, session, move |link| {
+                        link.is_outdated = is_outdated;
                         source::serve(&tree, &peer, link)
                     })
                     .await
@@ -206,15 +209,17 @@ impl Directories {
                 let mut progress = tree.progress.subscribe();
                 drop(progress.wait_for(|it| !it.lacking.contains(node)).await);
                 let session = tree.session().await;
-                let hello = Hello::Feed(tree.name.clone());
-                let mut stream = self.open_stream(node, address, &hello).await?;
-                let feed = timeout(
-                    2 * HANDSHAKE_TIMEOUT,
-                    codec::receive::<Option<u64>>(&mut stream),
-                );
-                let feed = feed.await??.ok_or(io::ErrorKind::NotFound)?;
+                let name = format!("{}{FEED_SUFFIX}", tree.name);
+                let mut opened = self.open_feed(node, address, name).await?;
+                // Upgrade from 0.2.0: that release offers the feed only under the directory's own name.
+                let is_outdated = opened.is_none();
+                if is_outdated {
+                    opened = self.open_feed(node, address, tree.name.clone()).await?;
+                }
+                let (stream, feed) = opened.ok_or(io::ErrorKind::NotFound)?;
                 let (tree, node) = (tree.clone(), node.to_owned());
                 Blocking::run(stream, session, move |link| {
+                    link.is_outdated = is_outdated;
                     follower::follow(&tree, &node, feed, link)
                 })
                 .await
@@ -224,6 +229,19 @@ impl Directories {
             }
             reconnection.wait().await;
         }
+    }
+
+    /// Returns the connection and the feed's id, or `None` if the node has no feed of this name.
+    async fn open_feed(
+        &self,
+        node: &str,
+        address: SocketAddr,
+        name: String,
+    ) -> io::Result<Option<(Box<dyn Stream>, u64)>> {
+        let mut stream = self.open_stream(node, address, &Hello::Feed(name)).await?;
+        let feed = codec::receive::<Option<u64>>(&mut stream);
+        let feed = timeout(2 * HANDSHAKE_TIMEOUT, feed).await??;
+        Ok(feed.map(|feed| (stream, feed)))
     }
 
     async fn open_stream(

@@ -1,10 +1,12 @@
 //! Compares paths with their records, and records the differences as this node's changes.
 
+use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
+use basic_os::acl::PERMISSIONS;
 use rustix::fs::{AtFlags, Dir, FileType, FlockOperation, SeekFrom};
 use rustix::io::Errno;
 
@@ -29,7 +31,7 @@ pub(crate) enum Reason {
     Write,
     /// Like `Write`, but the file has been open for so long that it is recorded as it is.
     Overdue,
-    /// Like `Overdue`, because a response waits for it. A large file or a rewrite under a lock is still postponed.
+    /// Like `Overdue`, because a response waits for it. A rewrite under a lock is still postponed.
     Demand,
     /// The file's content may be corrupt.
     Doubt,
@@ -40,7 +42,12 @@ impl Tree {
     pub(crate) fn examine(&self, key: &[u8], reason: Reason) -> io::Result<Option<Stat>> {
         let (began, mut is_recorded) = (Instant::now(), true);
         let found = self.compare(key, reason, &mut is_recorded);
-        if is_recorded {
+        let is_unreadable =
+            (found.as_ref()).is_err_and(|error| error.kind() != io::ErrorKind::NotFound);
+        if is_unreadable && self.watcher.is_unrecorded(key) {
+            self.record_dropped();
+        }
+        if is_recorded && !self.has_displaced_write(key) {
             self.watcher.record_examined(key, began);
         }
         found
@@ -88,8 +95,7 @@ impl Tree {
             return Ok(None);
         };
         let previous = record.as_ref().map(|record| &record.entry);
-        let is_forced = reason == Reason::Overdue
-            || reason == Reason::Demand && self.admits_open(key, stat.size);
+        let is_forced = matches!(reason, Reason::Overdue | Reason::Demand);
         let is_open = || {
             // A write sets both times. If they differ, the app has gone on to set the file's attributes.
             let has_writer =
@@ -110,6 +116,7 @@ impl Tree {
                     read_content(&place, entry.content.size()).is_ok_and(|it| it == entry.content)
                 })
         };
+        let mut reading = None;
         let content = match stat.kind() {
             FileType::Directory => Content::Directory,
             FileType::Symlink => Content::Link(place.link_target()?),
@@ -118,9 +125,15 @@ impl Tree {
                 self.watcher.postpone(key, false);
                 return Ok(Some(stat));
             }
-            FileType::RegularFile => read_content(&place, stat.size)?,
+            FileType::RegularFile => {
+                let file = place.file()?;
+                let read = self.read_file(key, &file, stat, record.as_ref(), reason)?;
+                await_truncation(&file);
+                reading.insert(read).content.clone()
+            }
             _ => return Ok(Some(stat)),
         };
+        let mode = place.version_mode(&stat)?;
         if !is_directory && previous.is_some_and(|entry| entry.content == Content::Directory) {
             self.record_deletions_below(key, now())?;
         }
@@ -145,13 +158,24 @@ impl Tree {
             self.watcher.touch(key, false);
             return Ok(current);
         }
+        if let Some(mut reading) = reading {
+            // A peer's version that is merely read again is not being written here.
+            let is_new = previous.is_none_or(|previous| previous.content != content);
+            if !is_new && self.readings.open_file(key).is_none() {
+                reading.open = None;
+            }
+            self.readings.remember(key, reading);
+        }
         let visible = |stat: Stat| (stat.mode, stat.user, stat.group, stat.modified);
         if let Some(mut record) = record.clone()
             && record.entry.content == content
             && record.stat.map(visible) == Some(visible(stat))
+            // A new ACL can take rights away and leave the visible mode as it was.
+            && (is_same || record.entry.mode & !mode & 0o077 == 0)
         {
             if is_owed {
                 self.publish(&mut index, key, record.entry, Some(stat))?;
+                self.record_own_change(&index);
             } else if !is_same {
                 record.stat = Some(stat);
                 index.set(key, Some(record))?;
@@ -160,7 +184,7 @@ impl Tree {
         }
         let entry = Entry {
             content,
-            mode: stat.permissions(),
+            mode,
             modified: stat.modified,
             owner: self.owners.of(&stat, &self.root.stat()),
             ..Entry::default()
@@ -174,8 +198,12 @@ impl Tree {
             }
             return Ok(current);
         }
+        // A file with a part of a tail must lose to the whole version, although it was written later.
+        let torn = (self.journal.lock().unfinished_tail(key))
+            .filter(|whole| entry.content.size() <= whole.content.size())
+            .map(|whole| whole.stamp.time.saturating_sub(1));
         let journaled = self.journal.lock().recovered.remove(key).filter(|it| {
-            (&it.content, it.mode) == (&entry.content, entry.mode)
+            (&it.content, it.mode & PERMISSIONS) == (&entry.content, mode & PERMISSIONS)
                 && (is_directory || it.modified == entry.modified)
                 && previous.is_none_or(|previous| it.wins_over(previous))
         });
@@ -193,7 +221,8 @@ impl Tree {
             _ if is_start => stat.modified.min(stat.changed).max(1).unsigned_abs() - 1,
             _ => u64::MAX,
         };
-        let entry = entry.succeeding(previous, self.stamp(time.clamp(1, now().max(1))));
+        let time = time.min(torn.unwrap_or(u64::MAX)).clamp(1, now().max(1));
+        let entry = entry.succeeding(previous, self.stamp(time));
         if let Content::File { size, .. } = entry.content {
             self.churn.lock().note_change(key, size);
         }
@@ -215,9 +244,17 @@ impl Tree {
         };
         // Only listing a directory shows whether it is readable.
         if !matches!(found, Ok(Some(stat)) if stat.kind().is_dir()) {
-            self.report(ProblemKind::Unreadable, key, found.as_ref().err());
+            self.report_unreadable(key, found.as_ref().err());
         }
         matches!(found, Ok(None))
+    }
+
+    /// A path that is found unreadable may have just been written. Later attempts to read it fail no request.
+    fn report_unreadable(&self, key: &[u8], error: Option<&io::Error>) {
+        if error.is_some() && !self.has_problem_at(ProblemKind::Unreadable, key) {
+            self.record_dropped();
+        }
+        self.report(ProblemKind::Unreadable, key, error);
     }
 
     /// Watches the directory `top` and those below it, and visits everything in them, each after its parent.
@@ -241,7 +278,7 @@ impl Tree {
                     !matches!(error.kind(), NotFound | NotADirectory)
                 }),
             };
-            self.report(ProblemKind::Unreadable, &key, error);
+            self.report_unreadable(&key, error.as_ref());
         }
         Ok(())
     }
@@ -334,16 +371,17 @@ pub(crate) fn read_content(place: &Place<'_>, size: u64) -> io::Result<Content> 
     let mut hasher = blake3::Hasher::new();
     let file = place.file()?;
     hasher.update_reader((&file).take(size))?;
-    // A truncation shows before its event is queued, but holds the inode's lock until then. Depending on the file
-    // system, one of these calls waits for that lock.
+    await_truncation(&file);
+    Ok(Content::of(&hasher))
+}
+
+/// A truncation shows before its event is queued, but holds the inode's lock until then. Depending on the file system,
+/// one of these calls waits for that lock.
+fn await_truncation(file: &File) {
     let _ = (
-        rustix::fs::seek(&file, SeekFrom::Data(0)),
+        rustix::fs::seek(file, SeekFrom::Data(0)),
         file.read_at(&mut [0], 0),
     );
-    Ok(Content::File {
-        size: hasher.count(),
-        hash: hasher.finalize().into(),
-    })
 }
 
 /// Whether a file that was seen empty is being rewritten under an exclusive `flock`, or has been since. Two truncations

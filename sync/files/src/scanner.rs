@@ -158,18 +158,33 @@ fn record(
         tree.watcher.postpone(key, true);
         return Ok(false);
     }
-    if let Err(error) = tree.recover_displaced(key) {
+    let forced = if change.is_overdue {
+        Some(Reason::Overdue)
+    } else {
+        change.is_demanded.then_some(Reason::Demand)
+    };
+    let began = Instant::now();
+    if let Err(error) = tree.recover_displaced(key, forced) {
+        // If another process is writing the file at the path, its version is the later one.
+        if error.kind() != io::ErrorKind::ResourceBusy {
+            tree.record_dropped();
+        }
         tree.report(ProblemKind::Unwritable, key, Some(error));
-        tree.record_miss();
+    }
+    // If the app writes only a displaced file, the one at the path need not be read.
+    if forced.is_some()
+        && tree.has_written_displaced(key)
+        && matches!(tree.root.stat_of(key), Ok(Some(stat)) if tree.is_recorded(key, stat))
+    {
+        tree.watcher.record_examined(key, began);
+        return Ok(false);
     }
     let known = tree.index().get(key)?;
-    let reason = match &known {
-        _ if change.is_overdue => Reason::Overdue,
-        _ if change.is_demanded => Reason::Demand,
+    let reason = forced.unwrap_or(match &known {
         _ if change.is_written => Reason::Write,
         Some(known) if known.is_owed => Reason::Doubt,
         _ => Reason::Event,
-    };
+    });
     if !key.is_empty() && tree.examine_or_report(key, reason) {
         let known = tree.index().get(key)?;
         tree.databases.record_removal(key);

@@ -1,16 +1,19 @@
 //! Offers a directory's feed to one peer, and tracks how much of it that peer has applied.
 
-use std::io::{self, Read as _};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
-use crate::entry::{Entry, Key};
+use crate::entry::{Content, Entry, Key};
 use crate::hold::{Follower, Progress};
-use crate::index::PAGE;
 use crate::tree::Tree;
-use crate::wire::{Applied, Blocking, Offer, Want};
+use crate::wire::{Applied, Blocking, Offer, Open, Want};
 use crate::{codec, transfer};
 
 /// The longest interval between two offers.
@@ -24,6 +27,21 @@ const REOFFER_WAIT: Duration = Duration::from_millis(500);
 const REOFFER_POLL: Duration = Duration::from_millis(10);
 /// How long versions from other nodes gather. No response waits for them, and the peer usually has them.
 const RELAY_DELAY: Duration = Duration::from_millis(50);
+
+/// An offer, with what the source knows about each of its entries.
+pub(crate) struct Prepared {
+    pub(crate) offer: Offer,
+    open: Vec<Option<Open>>,
+    snapshots: Vec<Option<Arc<File>>>,
+    /// The offer reaches the end of the feed.
+    is_last: bool,
+}
+
+/// Reads a file from an offset, and leaves its descriptor's own offset alone.
+struct ReadAt {
+    file: Arc<File>,
+    offset: u64,
+}
 
 pub(crate) fn serve(tree: &Tree, peer: &str, link: &mut Blocking) -> io::Result<()> {
     link.timeout = RESPONSE_TIMEOUT;
@@ -45,6 +63,7 @@ pub(crate) fn serve(tree: &Tree, peer: &str, link: &mut Blocking) -> io::Result<
             is_awaited: follower.is_expected(),
             unawaited_until: follower.unawaited_until,
             lagged: follower.lagged,
+            is_outdated: link.is_outdated,
             ..Follower::default()
         };
     });
@@ -69,9 +88,12 @@ fn offer_all(
     let mut owed: Vec<Key> = Vec::new();
     let mut owed_since = None;
     loop {
-        owed.retain(|key| matches!(tree.index().get(key), Ok(Some(record)) if record.is_owed));
-        let (offer, is_last) = next_offer(tree, position)?;
-        let applied = exchange(tree, link, &offer)?;
+        let is_owed =
+            |key: &Key| matches!(tree.index().get(key), Ok(Some(record)) if record.is_owed);
+        let due = owed.extract_if(.., |key| !is_owed(key)).collect();
+        let prepared = next_offer(tree, position, due)?;
+        let applied = exchange(tree, link, &prepared)?;
+        let Prepared { offer, is_last, .. } = prepared;
         position = offer.end;
         for number in applied.stale {
             let (key, entry) = offer.entries.get(number).ok_or_else(codec::corrupt)?;
@@ -80,9 +102,9 @@ fn offer_all(
         }
         if owed.is_empty() || owed_since.get_or_insert_with(Instant::now).elapsed() > REOFFER_WAIT {
             if !owed.is_empty() {
-                tree.record_miss();
+                tree.record_missed(std::mem::take(&mut owed));
             }
-            (owed, owed_since) = (Vec::new(), None);
+            owed_since = None;
         }
         let own_change = tree.progress.borrow().own_change;
         update(&|follower| {
@@ -112,43 +134,85 @@ fn offer_all(
     }
 }
 
-/// Builds the offer after `position`. Also returns whether it reaches the end of the feed.
-fn next_offer(tree: &Tree, position: u64) -> io::Result<(Offer, bool)> {
+/// Builds the offer after `position`. The follower lacks the files in `due`, although it has passed their positions.
+pub(crate) fn next_offer(
+    tree: &Tree,
+    position: u64,
+    mut due: BTreeSet<Key>,
+) -> io::Result<Prepared> {
     let index = tree.index();
     let (records, mut end) = index.after(position)?;
-    let (mut entries, mut bytes) = (Vec::with_capacity(records.len().min(PAGE)), 0);
+    let (mut entries, mut bytes) = (Vec::with_capacity(records.len()), 0);
     for (key, record) in records {
-        if record.entry.is_provisional() {
-            continue;
-        }
         bytes += record.entry.content.size();
-        if !tree.ignore.covers(&key) {
-            entries.push((key, record.entry));
-        }
+        entries.push((key, record.entry));
         if bytes >= OFFER_BYTES {
             end = record.position;
             break;
         }
     }
-    Ok((Offer { entries, end }, end == index.summary.head))
+    // A response is released once the follower has passed its position. So a file that has moved from there to beyond
+    // this offer must not wait for its turn.
+    due.extend(index.superseded(position, end).cloned());
+    for key in due {
+        if let Some(record) = index.get(&key)?
+            && record.position > end
+            && matches!(record.entry.content, Content::File { .. })
+        {
+            entries.push((key, record.entry));
+        }
+    }
+    entries.retain(|(key, entry)| !entry.is_provisional() && !tree.ignore.covers(key));
+    let contents = || entries.iter().map(|(key, entry)| (key, &entry.content));
+    let open = contents().map(|(key, content)| tree.open_state(key, content));
+    let snapshots = contents().map(|(key, content)| tree.readings.snapshot(key, content));
+    Ok(Prepared {
+        open: open.collect(),
+        snapshots: snapshots.collect(),
+        is_last: end == index.summary.head,
+        offer: Offer { entries, end },
+    })
 }
 
-fn exchange(tree: &Tree, link: &mut Blocking, offer: &Offer) -> io::Result<Applied> {
-    codec::write(link, offer)?;
-    for want in codec::read::<Vec<Want>>(link)? {
-        let (key, entry) = offer.entries.get(want.number).ok_or_else(codec::corrupt)?;
-        let file = tree
-            .open_copy(key)
-            .map(|file| file.take(entry.content.size()));
+fn exchange(tree: &Tree, link: &mut Blocking, prepared: &Prepared) -> io::Result<Applied> {
+    codec::write(link, &prepared.offer)?;
+    if !link.is_outdated {
+        codec::write(link, &prepared.open)?;
+    }
+    let wants: Vec<Want> = codec::read(link)?;
+    let offsets: Vec<u64> = if link.is_outdated {
+        vec![0; wants.len()]
+    } else {
+        codec::read(link)?
+    };
+    if offsets.len() != wants.len() {
+        return Err(codec::corrupt());
+    }
+    for (want, offset) in wants.into_iter().zip(offsets) {
+        let wanted = prepared.offer.entries.get(want.number);
+        let (key, entry) = wanted.ok_or_else(codec::corrupt)?;
+        let snapshot = prepared.snapshots[want.number].clone();
+        let file = snapshot.map_or_else(|| tree.open_copy(key).map(Arc::new), Ok);
+        let length = entry.content.size().saturating_sub(offset);
+        let content = file.map(|file| ReadAt { file, offset }.take(length));
         // The follower reports a file that it did not get.
-        let sent = transfer::send(link, file, &want.basis)?;
+        let sent = transfer::send(link, content, &want.basis)?;
         tree.sent_bytes.fetch_add(sent.unwrap_or(0), Relaxed);
     }
     codec::read(link)
 }
 
+impl Read for ReadAt {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        let length = self.file.read_at(bytes, self.offset)?;
+        self.offset += length as u64;
+        Ok(length)
+    }
+}
+
 /// Makes the scanner offer the path again, whether or not it finds a change.
 fn reoffer(tree: &Tree, key: &[u8], offered: &Entry) -> io::Result<()> {
+    tree.readings.note_volatile(key);
     let mut index = tree.index();
     if let Some(mut record) = index.get(key)?.filter(|record| record.entry == *offered) {
         record.is_owed = true;

@@ -24,7 +24,9 @@ use crate::ignore::Ignore;
 use crate::index::{Index, Record, Store};
 use crate::journal::Journal;
 use crate::kept::VersionStore;
+use crate::open_copies::OpenCopies;
 use crate::owners::Owners;
+use crate::reading::Readings;
 use crate::report::ProblemKind;
 use crate::root::{Root, Stat};
 use crate::storage::Storage;
@@ -56,6 +58,10 @@ pub(crate) struct Tree {
     pub(crate) wipes: Wipes,
     pub(crate) addition: Addition,
     pub(crate) unclosed: Unclosed,
+    /// Locked after `index`.
+    pub(crate) readings: Readings,
+    /// Locked after `index`.
+    pub(crate) open_copies: OpenCopies,
     /// Oldest first. Locked after `index`.
     pub(crate) displaced: Mutex<Vec<Displaced>>,
     /// When a peer's version of each file was last refused, because a process was writing it.
@@ -140,6 +146,8 @@ impl Tree {
             wipes: Wipes::new(config),
             addition,
             unclosed: Unclosed::default(),
+            readings: Readings::default(),
+            open_copies: OpenCopies::default(),
             displaced: Mutex::default(),
             busy: Mutex::default(),
             journal: Mutex::new(Journal::open(&state)),
@@ -219,9 +227,18 @@ impl Tree {
             .send_modify(|progress| progress.own_change = own);
     }
 
-    /// Marks the responses in progress as pending, because some change will reach the peers only later.
-    pub(crate) fn record_miss(&self) {
-        (self.progress).send_modify(|progress| progress.missed = Some(Instant::now()));
+    /// Notes that a peer has gone on without these files, so that the responses in progress must ask for them again.
+    pub(crate) fn record_missed(&self, keys: Vec<Key>) {
+        self.progress.send_modify(|progress| {
+            for key in keys {
+                progress.dropped = progress.dropped.max(progress.missed.insert(key, ()));
+            }
+        });
+    }
+
+    /// Fails the write requests in progress, because some change cannot be copied.
+    pub(crate) fn record_dropped(&self) {
+        (self.progress).send_modify(|progress| progress.dropped = Some(Instant::now()));
     }
 
     /// Visits the records below `key` that are not ignored, each before its parent.
@@ -330,6 +347,10 @@ impl Tree {
 
     pub(crate) fn has_problem(&self, kind: ProblemKind) -> bool {
         (self.problems.lock().get(&kind)).is_some_and(|paths| !paths.is_empty())
+    }
+
+    pub(crate) fn has_problem_at(&self, kind: ProblemKind, key: &[u8]) -> bool {
+        (self.problems.lock().get(&kind)).is_some_and(|paths| paths.contains_key(key))
     }
 
     pub(crate) fn has_problem_since(&self, kind: ProblemKind, time: Instant) -> bool {

@@ -133,7 +133,7 @@ impl Tree {
         };
         let entry = Entry {
             content,
-            mode: stat.permissions(),
+            mode: crate::acl::version_mode(&file, &stat)?,
             modified: stat.modified,
             owner: self.owners.of(&stat, &self.root.stat()),
             ..Entry::default()

@@ -244,11 +244,14 @@ impl Watcher {
         state.ticket
     }
 
-    /// Has the scanner record a file as it is, even if it is open.
+    /// Has the scanner record a file as it is, even if it is open. The file counts as unrecorded until then.
     pub(crate) fn demand_open(&self, key: &[u8]) {
         let mut state = self.read();
         if let Some(writes) = state.open.get_mut(key) {
             writes.stays_open = true;
+        }
+        if !state.unrecorded.contains_key(key) {
+            state.record_event(key, false);
         }
         let change = state.change(key.to_vec());
         (change.is_demanded, change.is_only_created) = (true, false);
@@ -309,6 +312,10 @@ impl Watcher {
         let state = self.state.lock();
         let found = state.unrecorded.iter().filter(|(_, events)| filter(events));
         found.map(|(key, events)| (key.clone(), *events)).collect()
+    }
+
+    pub(crate) fn is_unrecorded(&self, key: &[u8]) -> bool {
+        self.read().unrecorded.contains_key(key)
     }
 
     /// Whether a process has finished a change of the file since it was recorded.

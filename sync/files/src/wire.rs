@@ -1,8 +1,8 @@
 //! The messages between nodes, and a blocking view of a connection for the threads that move files.
 //!
 //! A connection starts with [`Hello`]. For a feed, the source responds with the feed's id, or `None` if it lacks the
-//! directory, and the follower with its position. Then they repeat: [`Offer`], a list of [`Want`], the content of each
-//! wanted file, [`Applied`].
+//! directory, and the follower with its position. Then they repeat: [`Offer`], an optional [`Open`] for each of its
+//! entries, a list of [`Want`], the offset from which each is wanted, the content of each wanted file, [`Applied`].
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -18,6 +18,12 @@ use crate::transfer::ChunkId;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
+/// Ends the directory's name in [`Hello::Feed`]. No directory's own name has a slash.
+///
+/// Upgrade from 0.2.0: that release lacks a directory of such a name, and its followers ask for the plain one. Those
+/// sessions have neither the [`Open`]s nor the offsets.
+pub(crate) const FEED_SUFFIX: &str = "/2";
+
 #[derive(Encode, Decode)]
 pub(crate) enum Hello {
     /// Follows the directory of this name.
@@ -31,6 +37,13 @@ pub(crate) struct Offer {
     pub(crate) entries: Vec<(Key, Entry)>,
     /// The position up to which the feed has now been offered.
     pub(crate) end: u64,
+}
+
+/// Marks a version that was read from a file that was still open.
+#[derive(Clone, Copy, Encode, Decode)]
+pub(crate) struct Open {
+    /// The content begins with that of the version before it.
+    pub(crate) is_appended: bool,
 }
 
 #[derive(Encode, Decode)]
@@ -54,6 +67,8 @@ pub(crate) struct Blocking {
     cancel: CancellationToken,
     /// How long one read or write may take.
     pub(crate) timeout: Duration,
+    /// Upgrade from 0.2.0: the peer runs that release. See [`FEED_SUFFIX`].
+    pub(crate) is_outdated: bool,
     incoming: io::Cursor<Vec<u8>>,
     outgoing: Vec<u8>,
 }
@@ -71,6 +86,7 @@ impl Blocking {
             runtime: Handle::current(),
             cancel,
             timeout: Duration::MAX,
+            is_outdated: false,
             incoming: io::Cursor::default(),
             outgoing: Vec::new(),
         };

@@ -6,20 +6,22 @@
 
 use std::collections::HashSet;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Seek as _};
+use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, Instant};
 
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 
-use crate::entry::{Entry, Key, now};
+use crate::entry::{Content, Entry, Key, now};
 use crate::index::Record;
+use crate::install::Staged;
 use crate::root::{Place, Stat};
+use crate::scan::Reason;
 use crate::tree::Tree;
 
 /// Each keeps a descriptor and a watch.
 const DISPLACED_MAX: usize = 256;
-/// How long a displaced file is watched if `/proc` is not conclusive.
+/// How long a displaced file is watched after its last write if `/proc` is not conclusive.
 const DISPLACED_RETENTION: Duration = Duration::from_secs(60);
 /// The inode of the PID namespace that contains all processes.
 const INITIAL_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
@@ -94,40 +96,86 @@ impl Tree {
         });
     }
 
-    /// Makes a write to a displaced file the newest version. The version that displaced it becomes a conflict.
-    pub(crate) fn recover_displaced(&self, key: &[u8]) -> io::Result<()> {
-        let written = |it: &Displaced| (it.key == key).then(|| it.written()).flatten();
+    /// Whether a write to a file that was displaced from this path has become a version.
+    pub(crate) fn has_written_displaced(&self, key: &[u8]) -> bool {
+        (self.displaced.lock().iter()).any(|file| file.key == key && file.has_won)
+    }
+
+    /// Whether a write to a file that was displaced from this path has yet to become a version.
+    pub(crate) fn has_displaced_write(&self, key: &[u8]) -> bool {
+        (self.displaced.lock().iter()).any(|file| file.key == key && file.written().is_some())
+    }
+
+    /// Makes a write to a displaced file the newest version. The version that displaced it becomes a conflict. A file
+    /// that is still open needs a `forced` reason.
+    pub(crate) fn recover_displaced(&self, key: &[u8], forced: Option<Reason>) -> io::Result<()> {
+        let inodes: Vec<_> = (self.displaced.lock().iter())
+            .filter_map(|file| (file.key == key).then_some(file.stat.inode))
+            .collect();
+        for inode in inodes {
+            if forced.is_some() || !self.watcher.is_open(key) {
+                self.recover(key, inode, forced)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn recover(&self, key: &[u8], inode: u64, forced: Option<Reason>) -> io::Result<()> {
         let mut displaced = self.displaced.lock();
-        let Some((found, stat)) = (displaced.iter_mut())
-            .find_map(|it| written(it).map(|stat| (it, stat)))
-            .filter(|_| !self.watcher.is_open(key))
-        else {
+        let found = displaced.iter_mut().find(|file| file.stat.inode == inode);
+        let Some((stat, found)) = found.and_then(|found| Some((found.written()?, found))) else {
             return Ok(());
         };
-        found.stat = stat;
-        let (mut file, base) = (found.file.try_clone()?, found.entry.clone());
+        (found.stat, found.since) = (stat, Instant::now());
+        let (file, base) = (found.file.try_clone()?, found.entry.clone());
         let has_won = std::mem::replace(&mut found.has_won, true);
         drop(displaced);
         // The file's replacement has failed, so it is examined like any other.
         if (self.root.stat_of(key)?).is_some_and(|current| current.inode == stat.inode) {
             return Ok(());
         }
-        let mut staged = self.stage()?;
-        file.rewind()?;
-        io::copy(&mut file, &mut staged)?;
-        let current = self.index().get(key)?.map(|it| it.entry);
-        // A log that stays open wins again and again. Conflicts are never trimmed, but the trash is.
-        let previous = current.as_ref().filter(|_| has_won).unwrap_or(&base);
-        let time = current.as_ref().map_or(0, |it| it.stamp.time);
-        let entry = Entry {
-            content: staged.content(),
-            modified: stat.modified,
-            ..base.clone()
+        let mut extended = None;
+        if let Some(reason) = forced {
+            let earlier = self.readings.open_file(key);
+            let reading = self.read_file(key, &file, stat, None, reason)?;
+            let is_appended = reading.open.as_ref().is_some_and(|open| open.is_appended);
+            extended = earlier
+                .filter(|_| is_appended)
+                .map(|earlier| earlier.hasher);
+            self.readings.remember(key, reading);
+        } else {
+            self.readings.forget_open(key);
+        }
+        let install = |mut staged: Staged| {
+            let (mut file, start) = (&file, staged.base().map_or(0, Content::size));
+            file.seek(SeekFrom::Start(start))?;
+            io::copy(&mut file.take(stat.size.saturating_sub(start)), &mut staged)?;
+            let current = self.index().get(key)?.map(|record| record.entry);
+            // A log that stays open wins again and again. Conflicts are never trimmed, but the trash is.
+            let previous = current.as_ref().filter(|_| has_won).unwrap_or(&base);
+            let time = current.as_ref().map_or(0, |current| current.stamp.time);
+            let entry = Entry {
+                content: staged.content(),
+                modified: stat.modified,
+                ..base.clone()
+            };
+            let stamp = self.stamp(now().max(time.saturating_add(1)));
+            // The file at the path may be open, or newer by now. The displaced one is then kept as a conflict.
+            let entry = entry.succeeding(Some(previous), stamp);
+            let mut staged = Some(staged);
+            let installed = self.try_install(key, &entry, &mut staged);
+            if let Some(staged) = staged {
+                self.keep_contested(key, &entry, &staged)?;
+            }
+            installed
         };
-        let stamp = self.stamp(now().max(time.saturating_add(1)));
-        self.install(key, &entry.succeeding(Some(previous), stamp), Some(staged))?;
+        match extended.map(|earlier| install(self.stage_tail(earlier)?)) {
+            Some(Err(error)) if error.kind() == ErrorKind::Interrupted => install(self.stage()?)?,
+            Some(installed) => installed?,
+            None => install(self.stage()?)?,
+        }
         self.record_own_change(&self.index());
-        self.recover_displaced(key)
+        Ok(())
     }
 
     /// Treats the written files that no process has open as closed.

@@ -2,8 +2,15 @@
 
 import sys
 import time
+from functools import cache
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+
+
+@cache
+def open_log():
+    """Each server has a log of its own, which it never closes."""
+    return Path(sys.argv[2], f"log-{sys.argv[1]}").open("ab", buffering=0)
 
 
 class Files(BaseHTTPRequestHandler):
@@ -52,6 +59,10 @@ class Files(BaseHTTPRequestHandler):
         draft = self.file.with_suffix(".part")
         draft.write_bytes(self.rfile.read(int(self.headers["Content-Length"])))
         draft.rename(self.file)
+        self.reply()
+
+    def do_POST(self):
+        open_log().write(self.rfile.read(int(self.headers["Content-Length"])))
         self.reply()
 
     def do_DELETE(self):

@@ -301,7 +301,7 @@ def test_without_a_dump_the_rows_return_and_the_rest_is_named(cluster, engine, m
     if engine == "postgres":
         node.db.create_account("secret", privileged=False)
     cluster.start(nodes=1)
-    assert "table roles" in node.cli("restore --all", backup, code=None)
+    assert "table roles" in node.cli("restore --all --accept-missing-data", backup, code=None)
     cluster.wait_items([node], apple=1, pear=2)
     assert next_id(node) > used
 
@@ -352,13 +352,17 @@ def test_bad_input_changes_nothing(agents, directory):
     assert "uploads/upload.db" in omitted
 
     def refusal(file=backup, key=key, code=1):
-        message = node.cli("restore --all --key-file", key, file, code=code)
+        message = node.cli("restore --all --accept-missing-data --key-file", key, file, code=code)
         assert "nothing was changed" in message
         return message
 
+    for mode in ("--merge", "--all --force"):
+        message = node.cli(f"restore {mode} --key-file", key, backup, code=1)
+        assert "upload.db" in message and "--accept-missing-data" in message
     assert "already has data" in refusal()
     sqlite(node.files / "app.db", "DELETE FROM words")
-    result = json.loads(node.cli("restore --all --force --json --key-file", key, backup))
+    words = "restore --all --force --accept-missing-data --json --key-file"
+    result = json.loads(node.cli(words, key, backup))
     assert sqlite(node.files / "app.db", "SELECT * FROM words") == [("tea",)]
     assert sqlite(result["directories"]["saved"][0], "SELECT * FROM words") == []
 

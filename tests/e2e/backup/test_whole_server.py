@@ -76,7 +76,10 @@ def test_a_database_that_cannot_be_read_fails_the_backup_and_is_a_finding(manage
     said = host.cli("backup --output", directory / "rest.backup", code=1)
     assert "not in the backup: the database queue" in said
     host.db.sql("DELETE FROM items")
-    host.cli("restore --all --force", directory / "rest.backup")
+    refusal = host.cli("restore --all --force", directory / "rest.backup", code=1)
+    assert "lacks the database queue" in refusal and "--accept-missing-data" in refusal
+    managed.wait_items([host])
+    host.cli("restore --all --force --accept-missing-data", directory / "rest.backup")
     managed.wait_items([host], apple=1, pear=2)
 
     def causes():
@@ -100,7 +103,7 @@ def test_a_corrupt_table_in_another_database_does_not_cost_the_apps(managed, dir
     (host.store.data_dir / "queue/jobs.MYI").write_bytes(b"corrupt")
     assert "not in the backup: the database queue" in host.cli("backup --force -o", backup, code=1)
     host.db.sql("DELETE FROM items")
-    host.cli("restore --all --force", backup)
+    host.cli("restore --all --force --accept-missing-data", backup)
     managed.wait_items([host], apple=1, pear=2)
 
 

@@ -118,7 +118,7 @@ def test_a_link_reconnects_and_sends_what_the_standby_lacks(linked):
     wait(lambda: west.get("/v1/data/users/3").json() == {"username": "eve"})
     wait(lambda: west.get("/v1/data/users/2").expect(404))
     assert "the clusters match" in wait(west.cli, "sync verify --link dr")
-    assert "expired" in west.cli("link add", RECORDED["invitation"], code=1)
+    assert "expired" in west.cli("link add -", input=RECORDED["invitation"], code=1)
 
 
 def test_an_invitation_is_accepted_on_the_day_it_was_made(linked):
@@ -130,7 +130,7 @@ def test_an_invitation_is_accepted_on_the_day_it_was_made(linked):
     for node in linked:
         wait(lambda node=node: node.get("/readyz").expect(200))
     _, west = linked
-    west.cli("link add", RECORDED["invitation"])
+    west.cli("link add -", input=RECORDED["invitation"])
     wait(lambda: west.get("/v1/data/orders/1").json() == {"total": 5})
 
 

@@ -240,6 +240,9 @@ def test_a_write_to_the_stopped_standby_is_noticed_by_its_page_digest(stopped, e
 
 def test_a_backup_restores_its_dump_and_files_into_a_new_cluster(fresh, engine, recording):
     host = fresh[0]
+    if engine != "sqlite":
+        # The agent creates no server for an administrator without a password.
+        host.store.create()
     host.start()
     wait(lambda: host.get("/readyz").expect(200))
     host.cli("restore --all", recording / f"{engine}.backup")

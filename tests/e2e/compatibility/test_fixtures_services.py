@@ -78,6 +78,12 @@ def assert_passes_through(machine, recorded):
     assert wait(visit, machine) == recorded["visit"]
 
 
+def writer_of_pair(machine):
+    status = api(machine, "/v1/database")
+    assert len(status["failover"]["standbys"]) == 1, json.dumps(status)
+    return status["writer"]
+
+
 def assert_standby(writer, standby):
     status = api(writer, "/v1/database")
     assert status["failover"]["standbys"] == [standby.name], json.dumps(status)
@@ -130,6 +136,10 @@ def test_passthrough_and_the_mirror_resume_with_their_records(machines, recorded
     for machine in machines:
         assert wait(visit, machine) == recorded["visit"]
         assert machine.sh("runuser -u nobody -- basic-agent audit 2>&1", code=1).count("closed")
+    # Unpacking has replaced a replicated directory on both hosts, and the one that refills it
+    # first gets the writer's role.
+    if wait(writer_of_pair, first) == second.name:
+        first.sh(f"basic-agent handover {first.name}")
     wait(assert_standby, first, second)
     assert set() < set(recorded["snapshots"]) <= set(snapshots(first))
     first.sh("basic-agent mirror --rollback --yes")

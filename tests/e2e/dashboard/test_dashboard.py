@@ -67,24 +67,24 @@ def test_signing_in_follows_roles_tenants_and_revocation(agents, ui):
     node.settings["api"]["auth"] = "always"
     start_one(agents)
 
-    def create(words):
-        return json.loads(node.cli(f"access create {words} --json"))["token"]
+    def create(words, **options):
+        return json.loads(node.cli(f"access create {words} --json", **options))["token"]
 
     admin = create("ops --role admin")
     ui.open(node, "nodes")
     ui.sees("Sign in")
     ui.inspect("sign-in")
-    ui.sign_in(create(f"viewer --role read --token {admin}"))
+    ui.sign_in(create("viewer --role read --token -", input=admin))
     expect(ui.row("n1")).to_be_visible()
     expect(ui.button("Drain")).to_have_count(0)
     ui.button("Sign out").click()
 
-    ui.sign_in(create(f"shop --role write --tenant shop --token {admin}"))
+    ui.sign_in(create("shop --role write --tenant shop --token -", input=admin))
     expect(ui.page.locator("nav a")).to_have_text(["Documents", "Configuration"])
     ui.button("New document").click()
     ui.confirm("Save", collection="orders", key="o1")
     assert ui.errors == []
-    node.cli("access revoke shop --token", admin)
+    node.cli("access revoke shop --token -", input=admin)
     ui.sees("wrong, expired or revoked")
     with ui.page.expect_response("**/access/self"):
         ui.sign_in("错误")

@@ -32,7 +32,7 @@ def test_pausing_a_switchover_and_a_forced_promotion(agents, others, ui):
     token = east.cli("link invite dr --collections users").strip()
     expect(row).to_contain_text("invited")
     expect(row.get_by_role("button")).to_have_count(0)
-    west.cli("link add", token)
+    west.cli("link add -", input=token)
     expect(row).to_contain_text(re.compile("west.*connected.*primary.*n1.*1 of 1 serving"))
     expect(row.get_by_role("button")).to_have_text(["Pause"])
 

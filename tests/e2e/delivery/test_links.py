@@ -43,7 +43,7 @@ def invite(node, words, name="dr"):
 
 
 def link(source, target, words, name="dr"):
-    target.cli("link add", invite(source, words, name))
+    target.cli("link add -", input=invite(source, words, name))
 
 
 def wait_link(node, name="dr", **expected):
@@ -193,14 +193,16 @@ def test_bad_invitations_are_refused_with_their_cause(site):
     }.items():
         assert cause in a.cli(f"link invite dr {words}", code=None)
     expired = invite(a, "--collections users --expires 1ms")
-    assert "expired" in b.cli("link add", expired, code=1)
+    assert "expired" in b.cli("link add -", input=expired, code=1)
     token = invite(a, "--collections users --no-promote")
-    assert "truncated" in b.cli("link add", token[:-5], code=2)
-    assert "itself" in a.cli("link add", token, code=1)
-    assert "both clusters are named east" in twin.cli("link add", token, code=1)
-    b.cli("link add", token)
-    assert "already exists" in b.cli("link add", token, code=1)
-    assert "already been used" in c.cli("link add", token, code=1)
+    assert "truncated" in b.cli("link add -", input=token[:-5], code=2)
+    assert "itself" in a.cli("link add -", input=token, code=1)
+    assert "both clusters are named east" in twin.cli("link add -", input=token, code=1)
+    assert "process list" in b.cli("link add", token, code=2)
+    assert "BASIC_AGENT_LINK_TOKEN" in b.cli("link add", code=2)
+    b.cli("link add", env={"BASIC_AGENT_LINK_TOKEN": token})
+    assert "already exists" in b.cli("link add -", input=token, code=1)
+    assert "already been used" in c.cli("link add -", input=token, code=1)
     assert c.get("/v1/links").json()["items"] == []
     assert "does not allow promotion" in b.cli("link promote dr --force", code=1)
     write(a, "users/1", {})
@@ -292,7 +294,7 @@ def test_disaster_and_failback(site, engine, directory):
             token = invite(a, f"--database --collections notes --address {wan.addresses}")
         with west.network:
             west.start()
-            b.cli("link add", token)
+            b.cli("link add -", input=token)
             wait_link(b, state="connected")
             # Connections that are open keep their id offset on MySQL.
             for node in west:

@@ -85,6 +85,17 @@ def test_files_follow_their_responses_and_survive_a_wipe(agents, directory):
     wait(lambda: "app.db" in first.cli("status", code=None))
     assert "not replicated" in last.cli("directories")
 
+    # A large log that stays open is on the other nodes as soon as a line is acknowledged.
+    for node in agents:
+        request(node.app_port, "/log", "x" * (9 << 20), method="POST").expect(200)
+    for number in range(9):
+        line = f"line {number}\n"
+        logged = request(first.proxy, "/log", line, method="POST").expect(200)
+        assert "Basic-Replication" not in logged.headers
+        [server] = (node for node in agents if node.name == logged.node)
+        for node in agents:
+            assert (node.files / f"log-{server.app_port}").read_text().endswith(line)
+
 
 @pytest.mark.parametrize(
     ("app_protocol", "kind"),
@@ -126,9 +137,13 @@ def test_an_unreplicated_path_is_reported(agents):
         pytest.skip("a small disk and an unreadable file need root")
     directories.start(agents)
     roomy, cramped, different = agents
-    different.settings["app"]["directories"] = {"other": str(different.files)}
     small = directories.confine(cramped, disk="1m", watches=2)
     agents.start()
+    # A new node would not be admitted with these settings.
+    different.stop()
+    different.settings["app"]["directories"] = {"other": str(different.files)}
+    different.start()
+    agents.wait_ready()
 
     def wait_finding(node, *words):
         def reported():

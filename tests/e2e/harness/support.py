@@ -73,12 +73,13 @@ def holds(condition, seconds):
         time.sleep(0.1)
 
 
-def run(*command, code=0, env=None):
+def run(*command, code=0, env=None, input=""):
     """Returns a command's output. With code=None any exit code is accepted."""
     result = subprocess.run(
         list(map(str, command)),
         env=os.environ | (env or {}),
-        stdin=subprocess.DEVNULL,
+        stdin=None if input else subprocess.DEVNULL,
+        input=input or None,
         capture_output=True,
         text=True,
         timeout=3 * TIMEOUT,

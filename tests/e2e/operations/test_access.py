@@ -161,11 +161,13 @@ def test_commands_bootstrap_use_and_audit_tokens(agents, directory):
     audit = run(AGENT, "audit", "--json", "--config", node.config, env={"BASIC_AGENT_TOKEN": token})
     newest, oldest = json.loads(audit)["items"]
     assert (newest["by"], oldest["action"]) == ("ops", "token-create")
-    assert "ops: role admin" in node.cli("access whoami --token", token)
-    assert "ops" in node.cli("access list --token", token)
+    assert "ops: role admin" in node.cli("access whoami --token -", input=f"{token}\n")
+    assert "ops" in node.cli("access list --token -", input=token)
     assert "needs a valid token" in node.cli("doctor")
-    assert "running: n1" in node.cli("doctor --token", token)
-    node.cli("status --token", "", code=2)
+    assert "running: n1" in node.cli("doctor --token -", input=token)
+    refusal = node.cli("status --token", token, code=2)
+    assert "process list" in refusal and token not in refusal
+    node.cli("status --token -", code=2)
     node.cli("status --token-file", directory / "missing", code=2)
     for stored in [node.agent.log, *filter(os.path.isfile, node.data.rglob("*"))]:
         assert token.encode() not in stored.read_bytes()
@@ -292,7 +294,13 @@ def test_tls_host_names_and_the_probe_listener(agents, directory):
     listen = f"127.0.0.1:{probes.port}"
     plain = start(node, auth="always", hosts=["*.agents.test"], probe_listen=listen, **files)
     token = plain.create("ops", "admin")
-    members = ("members --token", token, "--api", f"https://127.0.0.1:{node.api}")
+    (directory / "token").write_text(token)
+    members = (
+        "members --token-file",
+        directory / "token",
+        "--api",
+        f"https://127.0.0.1:{node.api}",
+    )
     assert "n1" in node.cli(*members, "--ca-file", files["tls_cert"])
     assert "--ca-file" in node.cli(*members, code=3)
     node.cli(*members, "--ca-file", files["tls_key"], code=2)
@@ -343,7 +351,7 @@ def test_clients_on_other_hosts(agents, directory, request):
     api = f"--api=http://{remote.host}:{node.api}"
     node.cli("restore --merge", api, documents)
     assert "needs an admin token" in node.cli("restore", api, shared, code=1)
-    node.cli("restore --token", token, api, shared)
+    node.cli("restore --token -", api, shared, input=token)
 
     node.kill()
     node.settings["peer"]["insecure"] = False

@@ -182,6 +182,7 @@ def test_a_restore_to_a_time_before_a_server_was_added_leaves_that_server(hosts,
     table = host.settings.pop(f"databases.{NAME}")
     hosts.start(ROWS, nodes=1)
     moment = restorable_moment(host)
+    host.cli("backup --output", earlier := directory / "earlier.backup")
     host.stop()
     host.settings[f"databases.{NAME}"] = table
     host.start()
@@ -191,7 +192,11 @@ def test_a_restore_to_a_time_before_a_server_was_added_leaves_that_server(hosts,
     restorable_moment(host)
 
     with host.network:
-        remarks = restore(host, "--at", moment, "--yes")
+        assert f"lacks the database {NAME}" in restore(host, "--at", moment, "--yes", code=1)
+        refusal = restore(host, earlier, "--as-new", "--delete-newer", code=1)
+        assert f"lacks the database {NAME}" in refusal
+        assert marks(host.db) == {"later"}
+        remarks = restore(host, "--at", moment, "--yes", "--accept-missing-data")
     assert f"not restored: the database {NAME}: its backup begins after that time" in remarks
     wait(lambda: (marks(host.db), marks(host.further)) == (set(), {"later"}))
 

@@ -81,6 +81,30 @@ def test_other_hosts_keep_their_logins_and_gain_none(managed, engine, directory)
             log_in(client, standby, "local")
 
 
+def test_a_new_server_gets_no_administrator_without_a_password(managed, engine):
+    host = managed[0]
+    host.settings["peer"]["seeds"] = []
+    host.start()
+    host.wait_problem("would have no password", "password_file")
+    assert not host.store.data_dir.exists()
+    host.stop()
+
+    password = managed.directory / "password"
+    password.touch(0o600)
+    password.write_text("secret\n")
+    # A path in the test's own directory is too long for a socket.
+    socket = managed.directory.parent / f"run/.s.PGSQL.{host.db.port}"
+    host.start(password_file=str(password), socket=str(socket), peer_authentication=True)
+    assert wait(host.store.shell, "SELECT 7") == "7\n"
+    with pytest.raises(ERRORS, match="(?i)denied|password"):
+        host.db.sql("SELECT 7")
+    if engine == "postgres":
+        psql = ["psql", "-XAtw", f"-h{socket.parent}", f"-p{host.db.port}", "-Upostgres"]
+        assert host.run("setpriv", "--reuid=postgres", *psql, "-cSELECT 7") == "7\n"
+        refusal = host.run("setpriv", "--reuid=nobody", *psql, "-cSELECT 7", code=2)
+        assert "Peer authentication failed" in refusal
+
+
 @pytest.mark.engines("postgres")
 def test_a_login_that_only_the_agents_port_opens_is_reported(managed):
     host = managed[0]

@@ -1,4 +1,4 @@
-"""A planned move of the writer keeps the rows of unlogged and MEMORY tables."""
+"""A planned move of the writer keeps unlogged and MEMORY tables, and loses no slot unasked."""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -75,6 +75,35 @@ def test_a_handover_waits_for_a_slow_copy_and_not_beyond_a_failed_one(managed):
         wait(first.db.sql, "UPDATE delay SET seconds = 0")
         handover.result()
     assert second.db.column("SELECT id FROM jobs") == [7]
+
+
+@pytest.mark.engines("postgres")
+def test_a_logical_slot_is_lost_only_with_consent_or_with_its_writer(managed):
+    for host in managed:
+        host.settings["database"]["command"].append("--wal-level=logical")
+        host.settings["app"]["command"] = host.app_command
+    managed.configure("deploy", update=["true"])
+    managed.start()
+    first, second, third = managed.roles()
+
+    def create(slot):
+        wait(first.db.sql, f"SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')")
+        for host in managed:
+            wait(lambda host=host: host.get("/v1/writer").json().get("logical_slots") == [slot])
+
+    create("search")
+    for command in ("handover", "handover --test", f"database writer {second.name}", "deploy v2"):
+        refusal = third.cli(command, code=1)
+        assert "miss changes: search" in refusal and "--lose-slots" in refusal, command
+    assert "already" in third.cli("handover", first.name)
+    third.cli("handover --lose-slots", second.name)
+    second.wait_problem("has lost these logical replication slots", ": search\n")
+
+    managed.wait_redundant()
+    create("audit")
+    second.stop()
+    successor, _ = managed.roles()
+    successor.wait_problem("has lost these logical replication slots", ": audit\n")
 
 
 @pytest.mark.engines("mariadb", "mysql")

@@ -26,16 +26,29 @@ exec "$@"
 """
 # Stands in for systemd: it runs the unit's command as the unit's user, without the sandbox.
 SYSTEMCTL = """#!/bin/sh
-setting() { sed -n "s/^$1=//p" /usr/lib/systemd/system/basic-agent.service; }
+files="/usr/lib/systemd/system/basic-agent.service /etc/systemd/system/basic-agent.service.d/*"
+setting() { cat $files 2>/dev/null | sed -n "s/^$1=//p" | tail -n 1; }
 case $1 in
 show) echo LoadState=loaded
     pgrep -x basic-agent >/dev/null && echo ActiveState=active || echo ActiveState=inactive ;;
 is-enabled) echo enabled ;;
+daemon-reload) ;;
 start) cd "$(setting WorkingDirectory)"
     setsid -f runuser -u "$(setting User)" -- $(setting ExecStart) >/var/log/agent.log 2>&1 ;;
 *) exit 1 ;;
 esac
 """
+# What follows the app's command in the playbook's settings.
+DATABASES = {
+    "none": "",
+    "file": '[database]\nurl = "sqlite:/var/lib/basic-agent/app.db"',
+    "server": """user = "nobody"
+working_dir = "/tmp"
+[database]
+url = "postgres://agent:secret@127.0.0.1:5432/app"
+data_dir = "/var/lib/postgresql/app"
+""",
+}
 NOBODY = "setpriv --reuid=nobody --regid=nogroup --clear-groups".split()
 
 
@@ -82,7 +95,8 @@ def test_deb_runs_a_cluster_and_an_upgrade_keeps_the_data(deb, host, server, dir
     assert run(*host, *checksums) == before
 
 
-def test_playbook_deploys_a_host_and_is_idempotent(deb, host, server, directory):
+@pytest.mark.parametrize("database", DATABASES)
+def test_playbook_deploys_a_host_and_is_idempotent(deb, host, server, directory, database):
     variables = {
         "ansible_connection": "local",
         "ansible_become": False,
@@ -91,7 +105,7 @@ def test_playbook_deploys_a_host_and_is_idempotent(deb, host, server, directory)
         "basic_agent_package": str(deb),
         "basic_agent_secret": secrets.token_hex(32),
         "basic_agent_address": "127.0.0.1",
-        "basic_agent_settings": f'[app]\ncommand = ["{server}"]',
+        "basic_agent_settings": f'[app]\ncommand = ["{server}"]\n{DATABASES[database]}',
     }
     inventory = directory / "inventory.json"
     inventory.write_text(json.dumps({"basic_agent": {"hosts": {"n1": variables}}}))

@@ -1,7 +1,7 @@
 //! Code shared by the fuzz targets.
 //!
 //! Each target calls a property that is defined next to the decoders (`sync/src/fuzzing.rs`,
-//! `agent/crates/control/src/sessions.rs`). Ordinary tests call it too, with the inputs in
+//! `agent/crates/cluster/src/sessions.rs`). Ordinary tests call it too, with the inputs in
 //! `corpus/` and with random ones. Run a target with `scripts/soak fuzz`, or with
 //! `cargo fuzz run --fuzz-dir tests/fuzz -s none NAME`.
 #![forbid(unsafe_code)]

@@ -3,7 +3,7 @@
 #![no_main]
 
 #[allow(dead_code)]
-#[path = "../../../agent/crates/control/src/sessions.rs"]
+#[path = "../../../agent/crates/cluster/src/sessions.rs"]
 mod sessions;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| basic_fuzz::check(sessions::fuzzing::token, bytes));

@@ -8,7 +8,7 @@ mod scene;
 
 use std::time::Duration;
 
-use basic_agent_peer::{ConnectError, Protocol};
+use basic_peer::{ConnectError, Protocol};
 use basic_sync::codec::{self, FRAME_BYTES_MAX, LENGTH_BYTES};
 use basic_sync::model::{SEQ_MAX, SeqRange, Timestamp, Version, VersionVector};
 use basic_sync::protocol::{Message, PullChunk};

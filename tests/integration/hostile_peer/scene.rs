@@ -4,7 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use basic_agent_peer::{Connector, Credentials, PeerKeys, PeerStream, Protocol};
+use basic_peer::{Connector, Credentials, PeerKeys, PeerStream, Protocol};
 use basic_sync::codec::{self, Hello, Lane, PROTOCOL};
 use basic_sync::model::document::{Part, PartWrite, Write};
 use basic_sync::model::{

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use basic_agent_control::keys::token::{Credential, JoinToken};
+use basic_agent_cluster::keys::token::{Credential, JoinToken};
 use basic_sync::codec::{self, LENGTH_BYTES};
 use basic_tests::harness::cluster::Cluster;
 use basic_tests::harness::http::Client;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::SystemTime;
 
-use basic_agent_peer::{Credentials, Incoming, Limits, PeerKeys, PeerPort, Protocol, Routes};
 use basic_membership::{AnnouncedState, Cluster, Config, Identity, Keyring, Metadata};
+use basic_peer::{Credentials, Incoming, Limits, PeerKeys, PeerPort, Protocol, Routes};
 use basic_sync::codec::{self, Hello, Lane};
 use basic_tests::harness::http::Client;
 use basic_tests::harness::layout::NodeLayout;

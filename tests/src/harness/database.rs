@@ -12,6 +12,9 @@ use crate::harness::binaries::repository;
 use crate::harness::layout::NodeLayout;
 use crate::sql::Connection;
 
+/// In a node's directory. An agent creates no server for an administrator without a password.
+const PASSWORD_FILE: &str = "database.password";
+
 /// Where the sample servers keep their users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
@@ -28,13 +31,22 @@ pub enum Engine {
 }
 
 impl Engine {
-    /// The URL of a node's database, for both the app and the agent.
+    /// The URL of a node's database, with the password if its agent has created the server.
     pub fn url(self, node: &NodeLayout) -> Option<String> {
+        let password = fs::read_to_string(node.directory().join(PASSWORD_FILE));
+        self.url_with(
+            node,
+            &password.map_or(String::new(), |text| format!(":{text}")),
+        )
+    }
+
+    /// `password` is empty, or begins with the colon.
+    fn url_with(self, node: &NodeLayout, password: &str) -> Option<String> {
         let address = node.database();
         Some(match self {
             Self::Sqlite => format!("sqlite:{}/app.sqlite", node.directory().display()),
-            Self::Mariadb => format!("mysql://root@{address}/app"),
-            Self::Postgres => format!("postgres://postgres@{address}/postgres"),
+            Self::Mariadb => format!("mysql://root{password}@{address}/app"),
+            Self::Postgres => format!("postgres://postgres{password}@{address}/postgres"),
             Self::None => return None,
         })
     }
@@ -73,7 +85,13 @@ impl Engine {
     /// # Errors
     /// When the file cannot be written.
     pub fn configure_primary(self, node: &NodeLayout) -> io::Result<()> {
-        let url = serde_json::json!(self.url(node));
+        // All nodes need the same password, and a restart must keep it.
+        let password = blake3::hash(&fs::read(node.directory().join("../peer.secret"))?);
+        let password_file = node.directory().join(PASSWORD_FILE);
+        fs::write(&password_file, &password.to_hex()[..32])?;
+        fs::set_permissions(&password_file, Permissions::from_mode(0o600))?;
+        let password_file = serde_json::json!(password_file);
+        let url = serde_json::json!(self.url_with(node, ""));
         let data_dir = serde_json::json!(server_home(node)?.join("database"));
         let command = match self {
             Self::Mariadb => r#"["mariadbd", "--no-defaults", "--character-set-server=utf8mb4"]"#,
@@ -81,7 +99,7 @@ impl Engine {
         };
         writeln!(
             File::options().append(true).open(node.config_file())?,
-            "\n[database]\ntopology = \"primary\"\nurl = {url}\ndata_dir = {data_dir}\ncommand = {command}"
+            "\n[database]\ntopology = \"primary\"\nurl = {url}\npassword_file = {password_file}\ndata_dir = {data_dir}\ncommand = {command}"
         )
     }
 

@@ -3,12 +3,12 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::alerts::{
-    Alert, AlertList, AlertReceiverStatus, AlertRules, ClusterFindings, NewSilence, Silence,
-};
 use basic_agent_config::{Hint, nearest};
 use basic_agent_observe::alerts::{Alerts, SilenceError};
+use basic_agent_types::Attribution;
+use basic_agent_types::alerts::{
+    Alert, AlertList, AlertReceiverStatus, AlertRules, ClusterFindings, NewSilence, Silence,
+};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 

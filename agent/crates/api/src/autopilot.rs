@@ -6,17 +6,15 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use basic_agent_api_types::autopilot::{
-    AppList, AppProcess, AppRestart, BackupReport, ScalingAdvice,
-};
-use basic_agent_api_types::inspection::Inspection;
-use basic_agent_api_types::safety::{Drill, Safety};
-use basic_agent_autopilot::apps::{Apps, RestartError};
-use basic_agent_autopilot::scaling::Advisor;
+use basic_agent_app::apps::{Apps, RestartError};
 use basic_agent_backup::drill::{DrillError, Drills};
 use basic_agent_backup::safety::SafetyMonitor;
 use basic_agent_backup::service::CurrentBackups;
-use basic_agent_inspect::periodic::Inspections;
+use basic_agent_mirror::coverage::periodic::Inspections;
+use basic_agent_observe::scaling::Advisor;
+use basic_agent_types::autopilot::{AppList, AppProcess, AppRestart, BackupReport, ScalingAdvice};
+use basic_agent_types::inspection::Inspection;
+use basic_agent_types::safety::{Drill, Safety};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 

@@ -9,14 +9,13 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use basic_agent_api_types::restore::{Restored, RollbackNote, RollbackStage};
-use basic_agent_api_types::{Attribution, BACKUP_TYPE};
 use basic_agent_backup::schedule::{Contents, FurtherDumps};
+use basic_agent_cluster::maintenance::{BadUpload, Maintenance, RestoreError};
+use basic_agent_cluster::operations::AuditLog;
+use basic_agent_cluster::records::{System, Table, shared_files};
 use basic_agent_config::WITNESS_LABEL;
-use basic_agent_control::maintenance::{BadUpload, Maintenance, RestoreError};
-use basic_agent_control::operations::AuditLog;
-use basic_agent_control::records::{System, Table};
-use basic_agent_rollout::files;
+use basic_agent_types::restore::{Restored, RollbackNote, RollbackStage};
+use basic_agent_types::{Attribution, BACKUP_TYPE};
 use basic_directories::Directories;
 use basic_membership::Cluster;
 use basic_sync::backup::{About, BackupFailed};
@@ -61,7 +60,7 @@ async fn backup(
     State(api): State<Api>,
     State(store): State<Arc<Documents>>,
     State(cluster): State<Cluster>,
-    State(database): State<Option<basic_sql::Database>>,
+    State(database): State<Option<basic_rows::Database>>,
     State(transfers): State<Arc<Semaphore>>,
     State(directories): State<Option<Directories>>,
     Params(query): Params<BackupQuery>,
@@ -172,7 +171,7 @@ async fn restore(
     // Shared files include the agents' settings and the app's environment, which `--insecure` does not open.
     let forbidden: &[Table] = match caller.require_verified_admin("restoring shared files") {
         Ok(()) => &[],
-        Err(_) => &[files::VERSIONS, files::CONTENTS],
+        Err(_) => &[shared_files::VERSIONS, shared_files::CONTENTS],
     };
     let actor = caller.actor(query.by, query.why)?;
     let permit = transfer(&transfers)?;

@@ -11,16 +11,15 @@ use axum::body::Body;
 use axum::extract::{FromRequestParts, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use basic_agent_api_types::database::{
+use basic_agent_cluster::operations::AuditLog;
+use basic_agent_observe::monitor::Monitor;
+use basic_agent_types::database::{
     Adopt, ApplySchema, Clashes, ConflictResolution, DatabaseStatus, ResolveConflict, SetWriter,
 };
-use basic_agent_api_types::{Attribution, BACKUP_TYPE};
-use basic_agent_control::operations::AuditLog;
-use basic_agent_observe::monitor::Monitor;
-use basic_sql::{
-    Code, Conflict, Conflicts, Consent, Database, Failover, LostValues, Outcome, Override, Plan,
-    Resolution, Verification,
-};
+use basic_agent_types::jobs::refuse_slot_loss;
+use basic_agent_types::{Attribution, BACKUP_TYPE};
+use basic_database_types::{Code, Consent, Failover, Outcome, Override, Plan, Verification};
+use basic_rows::{Conflict, Conflicts, Database, LostValues, Resolution};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -96,6 +95,19 @@ impl WriterQuery {
         }
     }
 
+    /// Refuses to move the role from `writer` to another `node` at the cost of these slots, unless writes may be lost too.
+    pub(super) fn check_slots(
+        self,
+        slots: &[String],
+        writer: Option<&str>,
+        node: &str,
+    ) -> Result<(), basic_database_types::Error> {
+        if self.lose_writes || writer == Some(node) {
+            return Ok(());
+        }
+        refuse_slot_loss(slots)
+    }
+
     /// The request, for the audit record.
     pub(super) fn audited(self, node: &str) -> Value {
         let mut request = json!({ "node": node });
@@ -106,7 +118,11 @@ impl WriterQuery {
     }
 
     /// Explains a change that only an override could have made.
-    pub(super) fn problem(self, error: basic_sql::Error, failover: &Failover) -> Problem {
+    pub(super) fn problem(
+        self,
+        error: basic_database_types::Error,
+        failover: &Failover,
+    ) -> Problem {
         let is_blocked = !failover.fenced || !failover.waiting_for.is_empty();
         if self.lose_writes || error.code != Code::NoWriter || !is_blocked {
             return error.into();
@@ -166,6 +182,13 @@ async fn set_writer(
     JsonBody(request): JsonBody<SetWriter>,
 ) -> Reply<DatabaseStatus> {
     let is_own = request.node == api.cluster.identity().id.as_str();
+    // The further servers follow this one's writer.
+    let writer = admin.database.report().writer;
+    query.check_slots(
+        &api.0.databases.logical_slots(),
+        writer.as_deref(),
+        &request.node,
+    )?;
     let status = change_writer(admin, query, request).await?;
     if let Some(redis) = api.0.redis.store().filter(|_| is_own) {
         redis.follow_override(query.consent());
@@ -178,6 +201,12 @@ pub(super) async fn change_writer(
     query: WriterQuery,
     request: SetWriter,
 ) -> Reply<DatabaseStatus> {
+    let writer = admin.database.report().writer;
+    query.check_slots(
+        &admin.database.logical_slots(),
+        writer.as_deref(),
+        &request.node,
+    )?;
     admin
         .record(
             "database-writer",
@@ -345,13 +374,13 @@ async fn uninstall(admin: Admin, JsonBody(request): JsonBody<Attribution>) -> Re
 
 /// Restores the database attachment of a backup. A truncated one is rejected.
 #[utoipa::path(post, path = "/v1/database/restore", params(Restore),
-    request_body(content_type = BACKUP_TYPE, content = String), responses((status = 200, body = basic_sql::Restored)))]
+    request_body(content_type = BACKUP_TYPE, content = String), responses((status = 200, body = basic_database_types::Restored)))]
 pub(super) async fn restore(
     admin: Admin,
     State(transfers): State<Arc<Semaphore>>,
     Params(query): Params<Restore>,
     body: Body,
-) -> Reply<basic_sql::Restored> {
+) -> Reply<basic_database_types::Restored> {
     let _permit = transfer(&transfers)?;
     admin
         .record(
@@ -368,8 +397,8 @@ pub(super) async fn restore(
         ))
     });
     let mode = match (query.all, query.delete_newer) {
-        (true, force) => basic_sql::Restore::All { force },
-        (false, delete_newer) => basic_sql::Restore::RollBack { delete_newer },
+        (true, force) => basic_database_types::Restore::All { force },
+        (false, delete_newer) => basic_database_types::Restore::RollBack { delete_newer },
     };
     Ok(Json(admin.database.restore_as(chunks, mode).await?))
 }
@@ -423,8 +452,8 @@ impl Admin {
     }
 }
 
-impl From<basic_sql::Error> for Problem {
-    fn from(error: basic_sql::Error) -> Self {
+impl From<basic_database_types::Error> for Problem {
+    fn from(error: basic_database_types::Error) -> Self {
         let status = match error.code {
             Code::NotFound => StatusCode::NOT_FOUND,
             Code::Busy | Code::Connection | Code::Peer | Code::NoWriter => {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use basic_agent_api_types::deploy::{Deployment, DeploymentList, NewDeployment};
-use basic_agent_autopilot::deploy::{DeployError, Deployments};
+use basic_agent_release::deploy::{DeployError, Deployments};
+use basic_agent_types::deploy::{Deployment, DeploymentList, NewDeployment};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -60,6 +60,9 @@ impl From<DeployError> for Problem {
             DeployError::ChangedByHand(_) => Self::conflict("changed-by-hand", detail).with_next(
                 "make those changes part of a version, and repeat the command with --overwrite; each node then saves the files that it overwrites. If the app itself writes a file, add its path to [app] dismiss",
             ),
+            DeployError::LosesSlots(refusal) => {
+                Self::conflict("deployment-refused", detail).with_next(refusal.next)
+            }
             DeployError::Unfit(_) => Self::conflict("deployment-refused", detail),
             DeployError::Record(error) => error.into(),
         }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use axum::Json;
 use axum::extract::State;
-use basic_agent_api_types::autopilot::ScrapeTargets;
+use basic_agent_types::autopilot::ScrapeTargets;
 use basic_membership::{Cluster, Member, MemberState};
 use serde::Deserialize;
 use utoipa::IntoParams;

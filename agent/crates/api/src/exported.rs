@@ -3,8 +3,8 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use basic_agent_api_types::quarantine::{ExportedDecision, ExportedList, ResolveExported};
-use basic_agent_control::maintenance::{Maintenance, QuarantineError};
+use basic_agent_cluster::maintenance::{Maintenance, QuarantineError};
+use basic_agent_types::quarantine::{ExportedDecision, ExportedList, ResolveExported};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;

@@ -5,24 +5,21 @@ mod request;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use basic_agent_api_types::files::{
+use basic_agent_cluster::keys::data::DataKeyError;
+use basic_agent_release::files::{FileError, Files};
+use basic_agent_types::files::{
     FileDiff, FileHistory, FileList, FileListeners, FileRestore, FileRollback, FileStatus,
     FileVersion, FileVersionName, ReleaseAction,
 };
-use basic_agent_control::keys::data::DataKeyError;
-use basic_agent_rollout::files::{FileError, Files};
 use tokio::task::spawn_blocking;
-use tokio::time::Instant;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use crate::Replicas;
 use crate::caller::Caller;
-use crate::extract::{JsonBody, Params, WAIT_DEFAULT};
+use crate::extract::{JsonBody, Params};
 use crate::problem::{Problem, Reply};
 use request::{DiffQuery, EditQuery, File, FilePath, ListQuery, PublishQuery, precondition};
 
@@ -31,35 +28,18 @@ const PAGE_MAX: usize = 1000;
 const RESTORE_MAX: usize = 80 << 20;
 
 /// The routes.
-pub fn routes(files: Files, replicas: Replicas) -> OpenApiRouter {
+pub fn routes(files: Files) -> OpenApiRouter {
     OpenApiRouter::new()
         .routes(routes!(listen::read, publish, delete))
         .routes(routes!(rollback))
         .routes(routes!(status, decide))
         .routes(routes!(restore))
-        // The layer covers only the routes above it, which are those that change a file.
-        .route_layer(from_fn_with_state(replicas, confirm))
         .routes(routes!(list))
         .routes(routes!(listen::watch))
         .routes(routes!(history))
         .routes(routes!(diff, preview))
         .routes(routes!(listeners))
         .with_state(files)
-}
-
-/// Holds the response to a change until a second node has it. A node that reaches no other accepts the change alone, so
-/// that a broken file can be rolled back during an outage.
-async fn confirm(
-    State(replicas): State<Replicas>,
-    request: Request,
-    next: Next,
-) -> Result<Response, Problem> {
-    let is_change = !request.method().is_safe();
-    let response = next.run(request).await;
-    if is_change && response.status().is_success() && replicas.is_connected() {
-        replicas.until_copied(Instant::now() + WAIT_DEFAULT).await?;
-    }
-    Ok(response)
 }
 
 /// Lists the tenant's shared files.
@@ -234,7 +214,7 @@ async fn listeners(State(files): State<Files>, File(id): File) -> Json<FileListe
 async fn restore(
     State(files): State<Files>,
     caller: Caller,
-    Params(query): Params<basic_agent_api_types::Attribution>,
+    Params(query): Params<basic_agent_types::Attribution>,
     JsonBody(step): JsonBody<FileRestore, RESTORE_MAX>,
 ) -> Result<StatusCode, Problem> {
     caller.require_verified_admin("restoring shared files")?;

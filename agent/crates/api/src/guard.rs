@@ -10,8 +10,8 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, Method, Request, StatusCode, header};
 
 use super::problem::Problem;
-use basic_agent_api_types::BACKUP_TYPE;
 use basic_agent_config::HostName;
+use basic_agent_types::BACKUP_TYPE;
 
 /// The hosts that the API responds to.
 pub(super) struct Guard {

@@ -2,11 +2,11 @@
 
 use axum::Json;
 use axum::extract::State;
-use basic_agent_api_types::jobs::{HandedOver, Handover};
-use basic_agent_backup::service::Flusher;
-use basic_agent_control::operations::AuditLog;
+use basic_agent_cluster::backups::Flusher;
+use basic_agent_cluster::operations::AuditLog;
+use basic_agent_cluster::writer::Writer;
 use basic_agent_mirror::Hosts;
-use basic_agent_wiring::writer::Writer;
+use basic_agent_types::jobs::{HandedOver, Handover, refuse_slot_loss};
 use serde_json::json;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -57,15 +57,21 @@ async fn hand_over(
         previous: parts.writer.status().status.report.writer,
         ..HandedOver::default()
     };
-    parts
-        .audit
-        .note("handover", &actor, json!({ "node": done.writer }))
-        .await?;
+    let mut details = json!({ "node": done.writer });
+    if request.lose_slots {
+        details["lose_slots"] = true.into();
+    } else if done.previous.as_ref() != Some(&done.writer) {
+        refuse_slot_loss(&parts.writer.logical_slots())?;
+    }
+    parts.audit.note("handover", &actor, details).await?;
     if let Some(previous) = done.previous.as_ref().filter(|it| **it != done.writer) {
         if let Some(hosts) = &parts.hosts {
             done.host_differences = hosts.prepare(&done.writer).await.map_err(|error| {
-                basic_sql::Error::new(basic_sql::Code::Redundancy, error.to_string())
-                    .next(IF_BEHIND)
+                basic_database_types::Error::new(
+                    basic_database_types::Code::Redundancy,
+                    error.to_string(),
+                )
+                .next(IF_BEHIND)
             })?;
         }
         let flushed = parts.flusher.flush_on(previous).await;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::https::{
+use basic_agent_cluster::operations::AuditLog;
+use basic_agent_site::https::{Acme, Certificates, DomainError, MaintenanceMode, StoreError};
+use basic_agent_types::Attribution;
+use basic_agent_types::https::{
     AddDomain, CertificateList, DomainChanged, MaintenanceSet, SetMaintenance,
 };
-use basic_agent_control::operations::AuditLog;
-use basic_agent_https::{Acme, Certificates, DomainError, MaintenanceMode, StoreError};
 use serde_json::json;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;

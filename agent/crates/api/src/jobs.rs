@@ -5,12 +5,12 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::database::SetWriter;
-use basic_agent_api_types::jobs::{JobList, JobStarted, WriterStatus};
-use basic_agent_autopilot::jobs::{Jobs, RunError};
-use basic_agent_control::operations::AuditLog;
-use basic_agent_wiring::writer::Writer;
+use basic_agent_app::jobs::{Jobs, RunError};
+use basic_agent_cluster::operations::AuditLog;
+use basic_agent_cluster::writer::Writer;
+use basic_agent_types::Attribution;
+use basic_agent_types::database::SetWriter;
+use basic_agent_types::jobs::{JobList, JobStarted, WriterStatus};
 use serde_json::json;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -86,6 +86,9 @@ async fn appoint_writer(
 ) -> Reply<WriterStatus> {
     caller.require_verified_admin("a change of the writer")?;
     let actor = caller.actor(request.by, request.why)?;
+    let before = parts.writer.status();
+    let writer = before.status.report.writer.as_deref();
+    query.check_slots(&before.logical_slots, writer, &request.node)?;
     parts
         .audit
         .note("database-writer", &actor, query.audited(&request.node))

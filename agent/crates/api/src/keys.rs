@@ -4,11 +4,11 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use basic_agent_api_types::keys::{
+use basic_agent_cluster::keys::{Keys, RetireError, RotateError, Way};
+use basic_agent_types::keys::{
     InstalledKey, KeyHolder, KeyRetirement, KeyRing, KeyRotation, RetiredKey,
 };
-use basic_agent_api_types::{Attribution, rfc3339_of_ms};
-use basic_agent_control::keys::{Keys, RetireError, RotateError, Way};
+use basic_agent_types::{Attribution, rfc3339_of_ms};
 use basic_membership::{Cluster, KeyId, NodeId};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;

@@ -63,31 +63,32 @@ use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use axum::Router;
-use basic_agent_control::health::LocalHealth;
+use basic_agent_cluster::health::LocalHealth;
 use basic_agent_observe::monitor::Monitor;
 use basic_balancer::Balancer;
 use basic_balancer::metrics::ProxyMetrics;
 use basic_membership::Cluster;
-use basic_sql::Database;
+use basic_rows::Database;
 use basic_sync::net::Handle;
 use futures_util::future::{OptionFuture, join};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
+use basic_agent_cluster::clock::ClockGuard;
+use basic_agent_cluster::keys::Keys;
+use basic_agent_cluster::operations::{Operations, Strategies};
+use basic_agent_cluster::records::Records;
+use basic_agent_cluster::scrub::Scrub;
+use basic_agent_cluster::servers::Registry;
+use basic_agent_cluster::stores::databases::Databases;
+use basic_agent_cluster::stores::redis::RedisNode;
 use basic_agent_config::Config;
-use basic_agent_control::clock::ClockGuard;
-use basic_agent_control::keys::Keys;
-use basic_agent_control::operations::{Operations, Strategies};
-use basic_agent_control::records::Records;
-use basic_agent_control::scrub::Scrub;
-use basic_agent_control::servers::Registry;
+use basic_agent_config::client_certificate::ClientCertificate;
 use basic_agent_delivery::sync_tasks::SyncTasks;
 use basic_agent_observe::events::Events;
-use basic_agent_peer::{ClientCertificate, Statistics};
-use basic_agent_wiring::databases::Databases;
-use basic_agent_wiring::redis::RedisNode;
 use basic_directories::Directories;
+use basic_peer::Statistics;
 
 pub use access::LocalAccess;
 pub use listeners::Listeners;
@@ -172,7 +173,7 @@ pub struct Features {
     /// The tracer, if traces are exported.
     pub traces: Option<Arc<basic_agent_observe::traces::Traces>>,
     /// Sources of findings and metrics.
-    pub monitored: Vec<Arc<dyn basic_agent_control::instrumentation::Monitored>>,
+    pub monitored: Vec<Arc<dyn basic_agent_cluster::instrumentation::Monitored>>,
     /// Routes that carry their own state.
     pub routes: Vec<utoipa_axum::router::OpenApiRouter>,
 }

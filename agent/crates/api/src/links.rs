@@ -5,12 +5,12 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::links::{
+use basic_agent_delivery::links::{LinkError, Links};
+use basic_agent_types::Attribution;
+use basic_agent_types::links::{
     LinkAdd, LinkInvitation, LinkInvite, LinkList, LinkPromote, LinkResume, LinkStatus,
     LinkVerification,
 };
-use basic_agent_links::{LinkError, Links};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;

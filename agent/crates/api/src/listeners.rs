@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use basic_agent_config::AccessConfig;
-use basic_agent_peer::ClientCertificate;
+use basic_agent_config::client_certificate::ClientCertificate;
 use basic_balancer::ServerTls;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;

@@ -5,8 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use basic_agent_api_types::logs::{LogPage, LogQuery};
 use basic_agent_observe::logs::{Logs, QueryError, Search, parse_cursor};
+use basic_agent_types::logs::{LogPage, LogQuery};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 

@@ -3,8 +3,8 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use basic_agent_api_types::members::{Member, Members};
 use basic_agent_observe::monitor::Monitor;
+use basic_agent_types::members::{Member, Members};
 use basic_membership::MemberState;
 use serde::Deserialize;
 use utoipa::IntoParams;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::migration::{
+use basic_agent_release::splits::{SplitError, Splits};
+use basic_agent_types::Attribution;
+use basic_agent_types::migration::{
     MigrationPromote, MigrationStart, MigrationStatus, MigrationSwitch,
 };
-use basic_agent_rollout::splits::{SplitError, Splits};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 

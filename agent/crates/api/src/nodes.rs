@@ -2,10 +2,10 @@
 
 use axum::Json;
 use axum::extract::State;
-use basic_agent_api_types::autopilot::ClusterBackupList;
-use basic_agent_api_types::nodes::NodeList;
 use basic_agent_backup::schedule::ClusterBackups;
 use basic_agent_observe::nodes::Nodes;
+use basic_agent_types::autopilot::ClusterBackupList;
+use basic_agent_types::nodes::NodeList;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 

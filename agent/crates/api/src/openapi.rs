@@ -4,7 +4,7 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
-use basic_agent_api_types::problem::{MEDIA_TYPE, ProblemDetails};
+use basic_agent_types::problem::{MEDIA_TYPE, ProblemDetails};
 use serde_json::{Value, json};
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;

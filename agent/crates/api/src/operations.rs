@@ -4,14 +4,14 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use basic_agent_api_types::access::Role;
-use basic_agent_api_types::audit::AuditPage;
-use basic_agent_api_types::members::{Decided, Leaving, SetWeight};
-use basic_agent_api_types::{Attribution, duration_ms};
-use basic_agent_control::operations::decision::WEIGHT_MAX;
-use basic_agent_control::operations::{
+use basic_agent_cluster::operations::decision::WEIGHT_MAX;
+use basic_agent_cluster::operations::{
     Action, Actor, AuditLog, OperationError, Operations, Outcome,
 };
+use basic_agent_types::access::Role;
+use basic_agent_types::audit::AuditPage;
+use basic_agent_types::members::{Decided, Leaving, SetWeight};
+use basic_agent_types::{Attribution, duration_ms};
 use basic_membership::Cluster;
 use serde::Deserialize;
 use serde_json::Value;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use basic_agent_api_types::jobs::Handover;
-use basic_agent_api_types::public::{AddressList, ProofList};
-use basic_agent_autopilot::ports::Forwarder;
-use basic_agent_autopilot::proof::Proofs;
-use basic_agent_control::operations::AuditLog;
-use basic_agent_inspect::site::watch::SiteWatch;
+use basic_agent_cluster::operations::AuditLog;
+use basic_agent_release::proof::Proofs;
+use basic_agent_site::ports::Forwarder;
+use basic_agent_site::watch::SiteWatch;
+use basic_agent_types::jobs::Handover;
+use basic_agent_types::public::{AddressList, ProofList};
 use serde_json::json;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -65,5 +65,5 @@ async fn test_standbys(
     audit
         .note("handover-test", &actor, json!({ "node": request.node }))
         .await?;
-    Ok(Json(proofs.test(request.node).await?))
+    Ok(Json(proofs.test(request.node, request.lose_slots).await?))
 }

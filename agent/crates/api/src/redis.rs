@@ -7,8 +7,8 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
-use basic_agent_api_types::BACKUP_TYPE;
-use basic_agent_api_types::restore::RedisRestored;
+use basic_agent_types::BACKUP_TYPE;
+use basic_agent_types::restore::RedisRestored;
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::json;
@@ -74,8 +74,8 @@ async fn restore_redis(
         Some((chunk, body))
     });
     let mode = match (query.all, query.delete_newer) {
-        (true, force) => basic_sql::Restore::All { force },
-        (false, delete_newer) => basic_sql::Restore::RollBack { delete_newer },
+        (true, force) => basic_database_types::Restore::All { force },
+        (false, delete_newer) => basic_database_types::Restore::RollBack { delete_newer },
     };
     // Spawned so that the restore finishes even if the client disconnects.
     let restoring = tokio::spawn(async move {

@@ -4,19 +4,17 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use basic_agent_api_types::restore::{self, Promotion, ServerRollback};
-use basic_agent_api_types::restore::{RestoreBegun, RestoreProgress};
 use basic_agent_backup::standby::StandbySite;
 use basic_agent_backup::unfinished::Unfinished;
-use basic_agent_control::operations::AuditLog;
-use basic_primary::Primary;
+use basic_agent_cluster::operations::AuditLog;
+use basic_agent_types::restore::{self, Promotion, RestoreBegun, RestoreProgress, ServerRollback};
+use basic_database::Primary;
 use serde_json::json;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use crate::caller::Caller;
-use crate::extract::JsonBody;
-use crate::extract::Params;
+use crate::extract::{JsonBody, Params};
 use crate::problem::{Problem, Reply};
 
 const SOURCE_CHARS_MAX: usize = 200;
@@ -105,17 +103,17 @@ async fn end_restore(
 
 /// Replaces the database server's data with a directory that `restore --at` has replayed on this host.
 #[utoipa::path(post, path = "/v1/database/rollback", request_body = ServerRollback,
-    responses((status = 200, body = basic_sql::Restored)))]
+    responses((status = 200, body = basic_database_types::Restored)))]
 async fn roll_back(
     State(parts): State<Parts>,
     caller: Caller,
     JsonBody(request): JsonBody<ServerRollback>,
-) -> Reply<basic_sql::Restored> {
+) -> Reply<basic_database_types::Restored> {
     caller.require_verified_admin("a rollback of the database")?;
     let missing = || Problem::conflict("not-configured", "this agent runs no database server");
     let primary = parts.primary.ok_or_else(missing)?;
     primary.check_rollback(&request.replay)?;
-    let mut restored = basic_sql::Restored::default();
+    let mut restored = basic_database_types::Restored::default();
     if !request.dry_run {
         let actor = caller.actor(request.by, request.why)?;
         let what = json!({ "moment": request.moment });

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use basic_agent_api_types::series::{ClusterSeries, SeriesQuery};
 use basic_agent_config::durations::parse_duration;
 use basic_agent_observe::series::{Series, WINDOW_MAX};
+use basic_agent_types::series::{ClusterSeries, SeriesQuery};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 

@@ -1,7 +1,7 @@
 //! `Basic-Session`: a request with a session token runs once this node has everything that the client wrote or read
 //! elsewhere. The response carries the next token.
 //!
-//! `Basic-Session: new` starts a session. [`basic_agent_control::sessions`] describes the token. A request waits
+//! `Basic-Session: new` starts a session. [`basic_agent_cluster::sessions`] describes the token. A request waits
 //! before it does anything, so writes are also ordered after everything that the client has seen.
 //!
 //! A client that cannot keep a token, such as a command, sends `Basic-Read: latest`. The node then asks the other
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use basic_agent_control::sessions::{self, TokenError};
+use basic_agent_cluster::sessions::{self, TokenError};
 use basic_sync::model::document::Revision;
 use basic_sync::model::{Dot, Frontier};
 use basic_sync::net::{Handle, Lacking, WaitError};

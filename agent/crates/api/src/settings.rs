@@ -5,9 +5,9 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::settings::SettingsStatus;
-use basic_agent_wiring::reload::{ReloadError, Reloader};
+use basic_agent_cluster::settings::reload::{ReloadError, Reloader};
+use basic_agent_types::Attribution;
+use basic_agent_types::settings::SettingsStatus;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 

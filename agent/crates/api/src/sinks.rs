@@ -3,12 +3,12 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::sinks::{
+use basic_agent_delivery::sinks::{SinkError, Sinks};
+use basic_agent_types::Attribution;
+use basic_agent_types::sinks::{
     DeadLetter, DeadLetterList, DeadLetterQuery, DeadLetterSelection, SinkCount, SinkList,
     SinkPreview, SinkRepair, SinkReport, SinkTest,
 };
-use basic_agent_delivery::sinks::{SinkError, Sinks};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;

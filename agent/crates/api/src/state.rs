@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::FromRef;
+use basic_agent_cluster::keys::Keys;
+use basic_agent_cluster::maintenance::Maintenance;
+use basic_agent_cluster::operations::{AuditLog, Operations, Strategies};
+use basic_agent_cluster::servers::Registry;
 use basic_agent_config::Config;
-use basic_agent_control::keys::Keys;
-use basic_agent_control::maintenance::Maintenance;
-use basic_agent_control::operations::{AuditLog, Operations, Strategies};
-use basic_agent_control::servers::Registry;
 use basic_agent_delivery::sinks::Sinks;
 use basic_agent_delivery::sync_tasks::SyncTasks;
 use basic_agent_observe::events::Journal;
@@ -16,7 +16,7 @@ use basic_agent_observe::monitor::{Monitor, Sources};
 use basic_balancer::Balancer;
 use basic_directories::Directories;
 use basic_membership::Cluster;
-use basic_sql::Database;
+use basic_rows::Database;
 use basic_sync::net::Handle;
 use tokio::sync::{Semaphore, watch};
 
@@ -90,7 +90,7 @@ impl Parts {
             clock: self.clock.clone(),
             scrub: self.scrub.clone(),
             registry: self.registry.clone(),
-            sync_tasks: self.sync_tasks.clone(),
+            sync_tasks: std::sync::Arc::new(self.sync_tasks.clone()),
             database,
             latch: self.operations.latch().clone(),
             proxy_address: self.proxy_address,

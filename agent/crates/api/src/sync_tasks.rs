@@ -7,11 +7,11 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use basic_agent_api_types::sinks::{AnySyncTask, AnyTaskStatus};
-use basic_agent_api_types::tasks::{Status, TaskAccepted, TaskList};
 use basic_agent_delivery::sinks::Sinks;
 use basic_agent_delivery::sync_tasks::task::collection_of;
 use basic_agent_delivery::sync_tasks::{SubmitError, Submitted, SyncTasks, Task, TaskError};
+use basic_agent_types::sinks::{AnySyncTask, AnyTaskStatus};
+use basic_agent_types::tasks::{Status, TaskAccepted, TaskList};
 use basic_sync::model::VALUE_BYTES_MAX;
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -112,7 +112,10 @@ async fn store_task(
 }
 
 fn accepted(task_id: String, status: String) -> Response {
-    let location = format!("/v1/sync/tasks/{}", basic_agent_http::escape(&task_id));
+    let location = format!(
+        "/v1/sync/tasks/{}",
+        basic_agent_cluster::outbound::escape(&task_id)
+    );
     (
         StatusCode::ACCEPTED,
         [(header::LOCATION, location)],

@@ -1,6 +1,6 @@
 //! The errors of reading and restoring a backup in a command's process.
 
-use basic_agent_client::ClientError;
+use basic_agent_cluster::client::ClientError;
 use basic_agent_config::{ConfigErrors, Printable};
 
 use crate::ArchiveError;

@@ -10,11 +10,11 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use basic_agent_api_types::finding::{Finding, Kind};
+use basic_agent_cluster::keys::KeyFile;
+use basic_agent_cluster::records::{Records, Table};
+use basic_agent_cluster::rpc::Rpc;
 use basic_agent_config::{Config, Loaded, Sources, read_backup_secret};
-use basic_agent_control::keys::KeyFile;
-use basic_agent_control::records::{Records, Table};
-use basic_agent_control::rpc::Rpc;
+use basic_agent_types::finding::{Finding, Kind};
 use basic_os::{atomic, pace, paths};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;

@@ -5,33 +5,29 @@ use std::future::pending;
 use std::io;
 use std::sync::Arc;
 
-use basic_agent_api_types::finding::Finding;
+use basic_agent_cluster::instrumentation::{Encoder, Monitored};
+use basic_agent_cluster::records::Records;
+use basic_agent_cluster::rpc::Rpc;
+use basic_agent_cluster::settings::reload::Reloader;
+use basic_agent_cluster::stores::databases::Databases;
+use basic_agent_cluster::stores::redis::RedisNode;
 use basic_agent_config::{Config, Loaded};
-use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_agent_control::records::Records;
-use basic_agent_control::rpc::Rpc;
-use basic_agent_wiring::databases::Databases;
-use basic_agent_wiring::redis::RedisNode;
-use basic_agent_wiring::reload::Reloader;
+use basic_agent_types::finding::Finding;
+use basic_database::Primary;
 use basic_directories::Directories;
 use basic_membership::Cluster;
-use basic_primary::Primary;
-use basic_sql::Database;
+use basic_rows::Database;
 use basic_sync::net::Handle;
 use tokio::sync::watch;
 use tracing::{debug, error, info};
 
-use crate::CALL_TIMEOUT;
-use crate::continuous::Continuous;
-use crate::continuous::Occasion;
+use crate::continuous::{Continuous, Occasion};
 use crate::drill::Drills;
 use crate::generated_key::{self, GeneratedKey};
 use crate::place::{Hosts, Place};
 use crate::schedule::{Backups, wait_active};
 use crate::setup;
 use crate::storage::Location;
-
-const FLUSH: &str = "backups.flush.1";
 
 /// The parts of a node that its backups use.
 pub struct Node {
@@ -45,7 +41,7 @@ pub struct Node {
     pub databases: Databases,
     pub directories: Option<Directories>,
     pub redis: RedisNode,
-    pub mirror: Option<Arc<dyn crate::mirror::Keeper>>,
+    pub mirror: Option<Arc<dyn basic_agent_cluster::backups::archive::Keeper>>,
 }
 
 /// Owns a node's backups.
@@ -60,13 +56,6 @@ pub struct Service {
 /// The backups of the settings in force, if those have a place. Clones share them.
 #[derive(Clone, Debug)]
 pub struct CurrentBackups(watch::Receiver<Option<Arc<Backups>>>);
-
-/// Asks the writer, on whichever node, to complete its continuous backup.
-#[derive(Clone, Debug)]
-pub struct Flusher {
-    cluster: Cluster,
-    rpc: Rpc,
-}
 
 impl Service {
     /// Also serves the calls of the other agents, and of `backup setup`. Blocks.
@@ -244,31 +233,6 @@ impl CurrentBackups {
     }
 }
 
-impl Flusher {
-    /// Also serves the other agents' calls.
-    pub fn new(backups: CurrentBackups, cluster: Cluster, rpc: Rpc) -> Self {
-        rpc.handle(FLUSH, move |()| {
-            let backups = backups.clone();
-            async move {
-                backups
-                    .flush(Occasion::Handover)
-                    .await
-                    .map_err(|error| error.to_string())
-            }
-        });
-        Self { cluster, rpc }
-    }
-
-    /// Returns once the writer `node` has stored all that it had acknowledged.
-    pub async fn flush_on(&self, node: &str) -> io::Result<()> {
-        let members = self.cluster.members();
-        let member = members.iter().find(|it| it.id.as_str() == node);
-        let member = member.ok_or_else(|| io::Error::other("it has left"))?;
-        let limit = Occasion::Handover.limit() + CALL_TIMEOUT;
-        self.rpc.call(member, FLUSH, &(), limit).await
-    }
-}
-
 impl Monitored for CurrentBackups {
     fn findings(&self) -> Vec<Finding> {
         self.get().map(|it| it.findings()).unwrap_or_default()
@@ -289,5 +253,19 @@ async fn changed(settings: &mut watch::Receiver<Loaded>, running: &Config) {
         if settings.changed().await.is_err() {
             pending::<()>().await;
         }
+    }
+}
+
+impl CurrentBackups {
+    /// Serves the calls of every node's [`Flusher`](basic_agent_cluster::backups::Flusher).
+    pub fn serve_flushes(&self, rpc: &Rpc) {
+        let backups = self.clone();
+        rpc.handle(basic_agent_cluster::backups::FLUSH, move |()| {
+            let backups = backups.clone();
+            async move {
+                let flushed = backups.flush(Occasion::Handover).await;
+                flushed.map_err(|error| error.to_string())
+            }
+        });
     }
 }

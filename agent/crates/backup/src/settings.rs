@@ -8,10 +8,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use basic_agent_cluster::generation::Generation;
+use basic_agent_cluster::settings::choices::{self, Choices, SITE_FILE};
+use basic_agent_cluster::settings::named_file;
 use basic_agent_config::{Installation, KEYS_FILE_NAME, Loaded, VERSION_FILE_NAME};
-use basic_agent_control::generation::Generation;
-use basic_agent_wiring::choices::{self, Choices, SITE_FILE};
-use basic_agent_wiring::named_file;
 use basic_os::pace;
 use jiff::Timestamp;
 use tokio::sync::watch;

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use basic_agent_cluster::operations::Actor;
+use basic_agent_cluster::records::Records;
+use basic_agent_cluster::rpc;
+use basic_agent_cluster::settings::reload::Reloader;
 use basic_agent_config::{Loaded, OffsiteConfig, RunOn, StorageUrl};
-use basic_agent_control::operations::Actor;
-use basic_agent_control::records::Records;
-use basic_agent_control::rpc;
-use basic_agent_peer::Connector;
-use basic_agent_wiring::reload::Reloader;
 use basic_os::atomic::replace;
+use basic_peer::Connector;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;

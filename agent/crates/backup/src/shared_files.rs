@@ -7,10 +7,10 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
+use basic_agent_cluster::keys::data::DATA_KEYS;
+use basic_agent_cluster::records::shared_files::{CONTENTS, VERSIONS};
+use basic_agent_cluster::records::{Records, Table};
 use basic_agent_config::Config;
-use basic_agent_control::keys::data::DATA_KEYS;
-use basic_agent_control::records::{Records, Table};
-use basic_agent_rollout::files::{CONTENTS, VERSIONS};
 use basic_sync::backup::About;
 use basic_sync::model::Collection;
 use basic_sync::net::Handle;

@@ -7,11 +7,11 @@
 use std::fmt;
 use std::time::SystemTime;
 
-use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_api_types::rfc3339;
-use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_agent_control::records::{RecordError, Records};
-use basic_agent_wiring::restores::{KEY, TABLE};
+use basic_agent_cluster::instrumentation::{Encoder, Monitored};
+use basic_agent_cluster::records::{RecordError, Records};
+use basic_agent_cluster::stores::restores::{KEY, TABLE};
+use basic_agent_types::finding::{Finding, Kind};
+use basic_agent_types::rfc3339;
 use serde::{Deserialize, Serialize};
 
 /// The record of an unfinished restore.

@@ -1,10 +1,10 @@
 //! `access`: closes the API to local accounts, and creates, lists and revokes access tokens.
 
-use basic_agent_api_types::access::{
+use basic_agent_cluster::client::{Client, Target};
+use basic_agent_config::{Environment, Printable};
+use basic_agent_types::access::{
     AccessIdentity, AccessPolicyOutcome, AccessToken, AccessTokens, NewToken, Role, Tenant,
 };
-use basic_agent_client::{Client, Target};
-use basic_agent_config::{Environment, Printable};
 use clap::{Args, Subcommand};
 use serde_json::json;
 

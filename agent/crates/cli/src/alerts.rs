@@ -1,8 +1,8 @@
 //! `alerts` and `status --coverage`.
 
-use basic_agent_api_types::alerts::{AlertList, AlertRules, AlertState, NewSilence, Silence};
-use basic_agent_api_types::finding::Severity;
 use basic_agent_config::Printable;
+use basic_agent_types::alerts::{AlertList, AlertRules, AlertState, NewSilence, Silence};
+use basic_agent_types::finding::Severity;
 use clap::{Args, Subcommand};
 use serde_json::json;
 

@@ -1,6 +1,6 @@
 //! `audit`: who decided what, when, from where and why.
 
-use basic_agent_api_types::audit::{AuditEntry, AuditPage};
+use basic_agent_types::audit::{AuditEntry, AuditPage};
 use clap::Args;
 use serde_json::Value;
 

@@ -1,8 +1,8 @@
 //! `apps`, `backup list` and `scaling`.
 
-use basic_agent_api_types::autopilot::{AppList, BackupReport, Phase, ScalingAdvice, ServiceKind};
+use basic_agent_cluster::os::resources::bytes;
 use basic_agent_config::{Environment, Printable};
-use basic_agent_control::os::resources::bytes;
+use basic_agent_types::autopilot::{AppList, BackupReport, Phase, ScalingAdvice, ServiceKind};
 use clap::Args;
 use serde::de::DeserializeOwned;
 use serde_json::json;

@@ -3,8 +3,8 @@
 use clap::{Args, Subcommand};
 
 use basic_agent_config::{Config, Environment, Loaded, default_file};
-use basic_agent_peer::Credentials;
 use basic_agent_setup::SetupError;
+use basic_peer::Credentials;
 
 use super::CliError;
 use super::output::Output;
@@ -55,7 +55,7 @@ impl ConfigCommand {
                 // because nothing is started.
                 let secret_exists = loaded.peer_secret.read()?.is_some();
                 read_certificates(&loaded.config)?;
-                basic_agent_https::Authority::roots(&loaded.config.https)?;
+                basic_agent_site::https::Authority::roots(&loaded.config.https)?;
                 output.text(&summary(&loaded, secret_exists))
             }
             Action::Show {
@@ -79,7 +79,7 @@ impl ConfigCommand {
 /// Reads the configured certificates, so that an unusable one is reported now.
 fn read_certificates(config: &Config) -> Result<(), CliError> {
     if let Some(files) = config.access.certificate() {
-        files.open_as(basic_agent_peer::ClientCertificate::API)?;
+        files.open_as(basic_agent_config::client_certificate::ClientCertificate::API)?;
     }
     if let Some(files) = config.proxy.certificate() {
         files.open()?;

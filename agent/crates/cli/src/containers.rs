@@ -4,9 +4,9 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use basic_agent_compose::Compose;
-use basic_agent_compose::leased::Process;
-use basic_agent_compose::server::Server;
+use basic_agent_app::compose::Compose;
+use basic_agent_app::compose::process::Process;
+use basic_agent_app::compose::server::Server;
 use basic_agent_config::{Config, RunOn, Sources};
 use basic_os::paths::Owner;
 use clap::Args;
@@ -39,7 +39,7 @@ impl RunInImage {
             user: self.user,
             group: self.group,
         };
-        let error = basic_agent_compose::sandbox::execute(
+        let error = basic_agent_app::compose::sandbox::execute(
             &self.image,
             owner,
             &self.directory,

@@ -1,12 +1,13 @@
 //! The flags and variables for the token, the tenant and the trusted certificates.
 
 use std::fs::File;
-use std::io::Read as _;
+use std::io::{self, IsTerminal as _, Read as _};
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
-use basic_agent_api_types::access::Tenant;
-use basic_agent_client::Connection;
+use basic_agent_cluster::client::Connection;
 use basic_agent_config::{Environment, HttpUrl};
+use basic_agent_types::access::Tenant;
 use clap::Args;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
@@ -15,11 +16,14 @@ use super::CliError;
 
 /// How much of a token file is read.
 const TOKEN_BYTES_MAX: u64 = 1024;
+/// How much of standard input is read. An invitation lists addresses and collections.
+const INPUT_BYTES_MAX: u64 = 64 << 10;
+const AS_ARGUMENT: &str = "it is not accepted as an argument, which every account can read in the process list. Nothing was sent";
 
 #[derive(Debug, Clone, Default, Args)]
 pub(super) struct TokenArgs {
-    /// The access token; other users can see flags, so prefer the variable or a file [env: BASIC_AGENT_TOKEN]
-    #[arg(long, value_name = "TOKEN", conflicts_with = "token_file")]
+    /// Read the access token from standard input [env: BASIC_AGENT_TOKEN]
+    #[arg(long, value_name = "-", conflicts_with = "token_file")]
     token: Option<String>,
     /// A file that contains the access token [env: BASIC_AGENT_TOKEN_FILE]
     #[arg(long, value_name = "FILE")]
@@ -44,7 +48,18 @@ impl TokenArgs {
         let variable = environment
             .client("TOKEN")
             .filter(|_| self.token_file.is_none());
-        let token = self.token.clone().or(variable);
+        let token = match self.token.as_deref() {
+            Some("-") => Some(access_token_from_input()?),
+            Some(_) => {
+                return Err(unusable(
+                    "the access token",
+                    format!(
+                        "{AS_ARGUMENT}\n  next: set BASIC_AGENT_TOKEN, give --token-file FILE, or write `--token -` and give it on standard input. If this host has accounts that you do not trust, also replace that token: `basic-agent access revoke`"
+                    ),
+                ));
+            }
+            None => variable,
+        };
         let file = self
             .token_file
             .clone()
@@ -89,7 +104,7 @@ impl CredentialArgs {
             .clone()
             .or(environment.client("CA_FILE").map(PathBuf::from))
         {
-            let tls = basic_agent_wiring::tls_trusting(&path);
+            let tls = basic_agent_cluster::upstream::tls::tls_trusting(&path);
             let invalid = |_| {
                 unusable(
                     path.display(),
@@ -100,6 +115,52 @@ impl CredentialArgs {
         }
         Ok(connection)
     }
+}
+
+/// The token of `link add`. `argument` is what the command line has in its place.
+pub(super) fn link_token(
+    argument: Option<&str>,
+    environment: &Environment,
+) -> Result<String, CliError> {
+    const WHAT: &str = "the link's token";
+    const WAYS: &str = "write `link add -`, and paste it or give it on standard input, or set BASIC_AGENT_LINK_TOKEN";
+    let text = match argument {
+        Some("-") => read_input(WHAT)?,
+        Some(_) => {
+            let next = "If this host has accounts that you do not trust, first run `link remove` and `link invite` in the other cluster";
+            return Err(unusable(
+                WHAT,
+                format!("{AS_ARGUMENT}\n  next: {WAYS}. {next}"),
+            ));
+        }
+        None => environment
+            .client("LINK_TOKEN")
+            .ok_or_else(|| unusable(WHAT, format!("none was given\n  next: {WAYS}")))?,
+    };
+    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+}
+
+/// A command may connect several times, and standard input can be read only once.
+fn access_token_from_input() -> Result<String, CliError> {
+    static TOKEN: OnceLock<String> = OnceLock::new();
+    if let Some(token) = TOKEN.get() {
+        return Ok(token.clone());
+    }
+    let token = read_input("the access token")?;
+    Ok(TOKEN.get_or_init(|| token).clone())
+}
+
+/// Asks a person for one line, and otherwise reads standard input to its end.
+fn read_input(what: &str) -> Result<String, CliError> {
+    let input = io::stdin();
+    let read = if input.is_terminal() {
+        eprintln!("Paste {what}, and press Enter:");
+        let mut line = String::new();
+        input.read_line(&mut line).map(|_| line)
+    } else {
+        basic_os::text::read_from(input.take(INPUT_BYTES_MAX))
+    };
+    read.map_err(|error| unusable(what, error))
 }
 
 fn unusable(

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::deploy::{Deployment, DeploymentList, DeploymentState};
 use basic_agent_config::Environment;
+use basic_agent_types::deploy::{Deployment, DeploymentList, DeploymentState};
 use clap::Args;
 use serde_json::json;
 
@@ -36,6 +36,9 @@ pub(super) struct Deploy {
     /// Go on although code was changed by hand since the last deployment. Each node saves what it overwrites.
     #[arg(long, conflicts_with_all = ["resume", "list"])]
     overwrite: bool,
+    /// Move the writer although it has logical replication slots. The next writer lacks them, so their readers miss changes.
+    #[arg(long, conflicts_with_all = ["resume", "list"])]
+    lose_slots: bool,
     /// List the deployments.
     #[arg(long, conflicts_with = "release")]
     list: bool,
@@ -65,6 +68,7 @@ impl Deploy {
             "continue": self.resume,
             "overwrite": self.overwrite,
         });
+        let request = crate::handover::with_slot_loss(request, self.lose_slots);
         let response = client
             .with_timeout(START_TIMEOUT)
             .post(Target::new(PATH), self.change.body(request))

@@ -8,9 +8,9 @@ use clap::{Arg, Args};
 
 use crate::doctor::{self, Check, Report, Verdict};
 use basic_agent_config::{Config, Environment, Printable, Sources};
-use basic_agent_host::sockets::tcp_holder;
 use basic_agent_setup::systemd::service;
 use basic_agent_setup::{Error, Operator, block_on};
+use basic_os::host::sockets::tcp_holder;
 
 use super::CliError;
 use super::credentials::TokenArgs;

@@ -1,8 +1,8 @@
 //! `directories`: inspects and repairs the replicated directories.
 
-use basic_agent_client::{Client, Target};
+use basic_agent_cluster::client::{Client, Target};
+use basic_agent_cluster::os::resources::bytes;
 use basic_agent_config::{Environment, Printable};
-use basic_agent_control::os::resources::bytes;
 use basic_directories::DirectoryReport;
 use bytes::Bytes;
 use clap::{Args, Subcommand};

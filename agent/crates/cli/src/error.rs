@@ -8,10 +8,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use basic_agent_backup::ArchiveError;
+use basic_agent_cluster::instrumentation::telemetry::TelemetryError;
 use basic_agent_config::{ConfigErrors, Printable, SecretError, UrlFault};
-use basic_agent_observe::telemetry::TelemetryError;
-use basic_agent_peer::CertificateFileError;
 use basic_agent_setup::SetupError;
+use basic_peer::CertificateFileError;
 
 use super::client::ClientError;
 use super::document::DocumentError;
@@ -247,6 +247,6 @@ impl CliError {
 fn is_removal(error: &(dyn Error + 'static)) -> bool {
     matches!(
         error.downcast_ref(),
-        Some(basic_agent_wiring::error::RunError::Removed(_))
+        Some(basic_agent_cluster::error::RunError::Removed(_))
     )
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-use basic_agent_api_types::events::{EventPage, NodeEvent};
+use basic_agent_types::events::{EventPage, NodeEvent};
 use clap::Args;
 use serde_json::Value;
 

@@ -4,11 +4,11 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::{fs, io};
 
-use basic_agent_api_types::jobs::WriterStatus;
-use basic_agent_autopilot::command::AppCommand;
+use basic_agent_app::command::AppCommand;
+use basic_agent_app::syntax::parse_env;
 use basic_agent_config::{Config, Environment, Sources};
-use basic_agent_rollout::files::parse_env;
 use basic_agent_setup::systemd::service;
+use basic_agent_types::jobs::WriterStatus;
 use clap::Args;
 
 use crate::client::{Client, Target};

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::quarantine::{
+use basic_agent_types::quarantine::{
     ExportedAction, ExportedDecision, ExportedList, ExportedWrite, ResolveExported,
 };
 use clap::{ArgGroup, Args};

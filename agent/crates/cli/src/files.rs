@@ -5,8 +5,8 @@ mod render;
 
 use std::num::NonZeroU64;
 
-use basic_agent_api_types::files::{FileDiff, FileEvent, FileId, FileList, MASK};
 use basic_agent_config::{Environment, Printable};
+use basic_agent_types::files::{FileDiff, FileEvent, FileId, FileList, MASK};
 use clap::{Args, Subcommand};
 
 use crate::client::{Client, ClientError, Response, Target};

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use basic_agent_client::Connection;
+use basic_agent_cluster::client::Connection;
 use basic_agent_config::{Environment, HostPort, HttpUrl, Sources};
 use basic_agent_setup::node::FILE_DEFAULT;
 use basic_agent_setup::systemd::service;

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use basic_agent_http::retry::RetryPolicy;
+use basic_agent_cluster::outbound::retry::RetryPolicy;
 use tokio::time::sleep;
 
 use basic_agent_config::Printable;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::database::DatabaseStatus;
-use basic_agent_api_types::jobs::{HandedOver, WriterStatus};
-use basic_agent_api_types::public::ProofList;
 use basic_agent_config::{Environment, Printable};
-use basic_sql::State;
+use basic_agent_types::database::DatabaseStatus;
+use basic_agent_types::jobs::{HandedOver, WriterStatus};
+use basic_agent_types::public::ProofList;
+use basic_database_types::State;
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use crate::CliError;
@@ -35,6 +35,9 @@ pub(super) struct Handover {
     /// requests wait during each check.
     #[arg(long)]
     test: bool,
+    /// Move the writer although it has logical replication slots. The next writer lacks them, so their readers miss changes.
+    #[arg(long)]
+    lose_slots: bool,
     #[command(flatten)]
     change: ChangeArgs,
 }
@@ -47,7 +50,8 @@ impl Handover {
     ) -> Result<(), CliError> {
         let client =
             Client::new(self.change.client.api(environment)?).with_timeout(RESPONSE_TIMEOUT);
-        let body = self.change.body(json!({ "node": self.node }));
+        let request = with_slot_loss(json!({ "node": self.node }), self.lose_slots);
+        let body = self.change.body(request);
         if self.test {
             return test(client, body, self.change.format.json, output).await;
         }
@@ -83,6 +87,16 @@ impl Handover {
             Printable::plain(&done.writer)
         ))
     }
+}
+
+/// Adds the consent to a request that moves the writer.
+///
+/// Upgrade from 0.2.0: an agent of that release refuses the field, so it is sent only if it is set.
+pub(super) fn with_slot_loss(mut request: Value, may_lose_slots: bool) -> Value {
+    if may_lose_slots {
+        request["lose_slots"] = true.into();
+    }
+    request
 }
 
 /// Fails unless every tested node is proven, and the role is back.

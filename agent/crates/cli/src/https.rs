@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::https::{CertificateList, DomainChanged, MaintenanceSet};
 use basic_agent_config::{Environment, Printable};
+use basic_agent_types::https::{CertificateList, DomainChanged, MaintenanceSet};
 use clap::{Args, Subcommand};
 use serde_json::json;
 

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use basic_agent_cluster::stores::{database, primary};
 use basic_agent_config::{Config, FlagValue, PeerSecret};
 use basic_agent_setup::apply::{self, Chores};
 use basic_agent_setup::journal::Transaction;
@@ -11,9 +12,8 @@ use basic_agent_setup::plan::{Origin, Request};
 use basic_agent_setup::reach::Contact;
 use basic_agent_setup::systemd::service::{self, Service};
 use basic_agent_setup::{SetupError, platform, preflight};
-use basic_agent_wiring::{database, primary};
+use basic_database_types::Topology;
 use basic_membership::Identity;
-use basic_sql::Topology;
 use clap::Args;
 use serde_json::json;
 
@@ -407,7 +407,7 @@ pub(super) fn log_decisions() -> Result<(), CliError> {
     };
     let flag = node::flag(basic_agent_config::SET, format!("log.level={level}"));
     let log = Config::of_flags(vec![flag])?.config.log;
-    Ok(basic_agent_observe::telemetry::init(&log)?)
+    Ok(basic_agent_cluster::instrumentation::telemetry::init(&log)?)
 }
 
 /// The only value that `--public` takes.

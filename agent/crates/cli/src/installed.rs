@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::jobs::WriterStatus;
-use basic_agent_api_types::members::{Member, Members};
-use basic_agent_client::Connection;
+use basic_agent_cluster::client::Connection;
+use basic_agent_cluster::stores::primary;
 use basic_agent_config::{Config, Environment, Loaded, Sources};
-use basic_agent_peer::Connector;
 use basic_agent_setup::SetupError;
 use basic_agent_setup::systemd::service;
-use basic_agent_wiring::primary;
+use basic_agent_types::jobs::WriterStatus;
+use basic_agent_types::members::{Member, Members};
+use basic_peer::Connector;
 use serde::de::DeserializeOwned;
 
 use crate::client::{Client, Target};
@@ -111,10 +111,10 @@ pub(super) fn try_server(file: PathBuf) -> Result<(), CliError> {
     let further = settings
         .further_databases()
         .filter_map(|(_, own)| primary::settings(&own, ""));
-    let launcher = basic_agent_autopilot::database_server::launcher();
+    let launcher = basic_agent_app::database_server::launcher();
     block_on(async {
         for server in primary::settings(&settings, "").into_iter().chain(further) {
-            let tried = basic_primary::try_server(&server, &launcher).await;
+            let tried = basic_database::try_server(&server, &launcher).await;
             tried.map_err(|error| failure(format!("{error}; {}", error.next)))?;
         }
         Ok(())

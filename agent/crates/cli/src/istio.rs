@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::members::{Member, Members};
 use basic_agent_config::HostPort;
+use basic_agent_types::members::{Member, Members};
 use clap::{Args, value_parser};
 use serde_json::{Value, json};
 use tokio::time::sleep;

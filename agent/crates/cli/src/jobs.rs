@@ -1,8 +1,8 @@
 //! `jobs`: the jobs, their history, and a run on demand.
 
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::jobs::{JobList, JobRun, JobStarted};
 use basic_agent_config::{Environment, Printable};
+use basic_agent_types::Attribution;
+use basic_agent_types::jobs::{JobList, JobRun, JobStarted};
 use clap::{Args, Subcommand};
 use serde_json::json;
 

@@ -6,8 +6,8 @@
 use std::io::{self, IsTerminal as _, Read as _};
 use std::time::SystemTime;
 
+use basic_agent_cluster::keys::{Admission, JoinToken};
 use basic_agent_config::{Environment, FlagValue, write_secret};
-use basic_agent_control::keys::{Admission, JoinToken};
 use basic_agent_setup::SetupError;
 use basic_agent_setup::join::{
     Attempt, Outcome, choices_of, contact, kept, place_of_secret, redeem, refuse_taken,

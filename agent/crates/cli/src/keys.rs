@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::keys::{KeyHolder, KeyRing, KeyRotation};
+use basic_agent_types::Attribution;
+use basic_agent_types::keys::{KeyHolder, KeyRing, KeyRotation};
 use clap::{Args, Subcommand};
 
 use serde_json::json;
@@ -294,7 +294,7 @@ fn stage(member: &KeyHolder, key: &str) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use basic_agent_api_types::keys::InstalledKey;
+    use basic_agent_types::keys::InstalledKey;
 
     use super::*;
 

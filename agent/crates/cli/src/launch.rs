@@ -5,8 +5,8 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use basic_agent_compose::engine::Engine;
-use basic_agent_compose::leased::Containers;
+use basic_agent_app::compose::engine::Engine;
+use basic_agent_app::compose::leased::Containers;
 use basic_os::process::{is_executable, reaper};
 use clap::Args;
 use futures_util::future::join_all;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::members::{Leaving, Members};
-use basic_agent_api_types::status::Status;
+use basic_agent_types::Attribution;
+use basic_agent_types::members::{Leaving, Members};
+use basic_agent_types::status::Status;
 use clap::Args;
 use serde_json::json;
 use tokio::time::{Instant, sleep};

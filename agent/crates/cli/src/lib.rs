@@ -71,7 +71,7 @@ mod uninstall;
 mod user;
 mod verify;
 
-use basic_agent_client as client;
+use basic_agent_cluster::client;
 
 #[cfg(test)]
 mod tests;
@@ -344,14 +344,10 @@ impl Cli {
                 Ok(basic_agent_setup::journal::undo_interrupted(&journal)?)
             }
             Command::AwaitUndo { guardian } => basic_agent_setup::journal::await_undo(guardian),
-            Command::WatchWrites { socket } => {
-                basic_agent_inspect::inventory::watch_writes(&socket)
-                    .map_err(|error| CliError::Agent(error.into()))
-            }
-            Command::NetworkHelper { request } => {
-                basic_agent_inspect::site::helper::serve(&request)
-                    .map_err(|error| CliError::Agent(error.into()))
-            }
+            Command::WatchWrites { socket } => basic_agent_mirror::inventory::watch_writes(&socket)
+                .map_err(|error| CliError::Agent(error.into())),
+            Command::NetworkHelper { request } => basic_agent_site::helper::serve(&request)
+                .map_err(|error| CliError::Agent(error.into())),
             Command::MirrorHelper { request } => basic_agent_mirror::node::helper::serve(&request)
                 .map_err(|error| CliError::Agent(error.into())),
             Command::Mirror(mirror) => mirror.execute(&environment, output),

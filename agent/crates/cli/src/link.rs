@@ -4,12 +4,12 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::duration_ms;
-use basic_agent_api_types::links::{
-    LinkGrant, LinkInvitation, LinkList, LinkState, LinkStatus, LinkVerification,
-};
 use basic_agent_config::durations::parse_duration;
 use basic_agent_config::{Environment, Printable};
+use basic_agent_types::duration_ms;
+use basic_agent_types::links::{
+    LinkGrant, LinkInvitation, LinkList, LinkState, LinkStatus, LinkVerification,
+};
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -17,7 +17,7 @@ use serde_json::json;
 use crate::CliError;
 use crate::access::attributed;
 use crate::client::{Client, Response, Target};
-use crate::credentials::CredentialArgs;
+use crate::credentials::{CredentialArgs, link_token};
 use crate::flags::{ChangeArgs, ClientArgs, FormatArgs};
 use crate::output::{Colour, Output};
 use crate::table::{Cell, Table};
@@ -31,9 +31,10 @@ pub(super) enum Link {
     Invite(Invite),
     /// Accept an invitation, and start receiving the other cluster's data.
     Add {
-        /// The token that `link invite` printed.
-        #[arg(value_name = "TOKEN")]
-        invitation: String,
+        /// Read the token that `link invite` printed from standard input. Without this, it is taken from
+        /// BASIC_AGENT_LINK_TOKEN.
+        #[arg(value_name = "-")]
+        invitation: Option<String>,
         /// The link's name in this cluster [default: the invitation's]
         #[arg(long)]
         name: Option<String>,
@@ -175,6 +176,7 @@ impl Link {
                 addresses,
                 change,
             } => {
+                let invitation = link_token(invitation.as_deref(), environment)?;
                 let body = change.body(json!({
                     "token": invitation, "name": name, "adopt": adopt, "timeout_ms": duration_ms(timeout),
                     "addresses": addresses.address, "dial_addresses": addresses.dial,
@@ -283,7 +285,7 @@ impl Invite {
             return output.document(&response.body);
         }
         let LinkInvitation { token, expires, .. } = response.json()?;
-        output.remark(format_args!("run `basic-agent link add TOKEN` in the other cluster before {expires}; keep the token secret"));
+        output.remark(format_args!("run `basic-agent link add -` in the other cluster before {expires}, and paste the token; keep it secret"));
         output.text(&format!("{}\n", Printable::plain(&token)))
     }
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::logs::{LogLevel, LogPage};
-use basic_agent_api_types::series::UnreachableNode;
 use basic_agent_config::Printable;
+use basic_agent_types::logs::{LogLevel, LogPage};
+use basic_agent_types::series::UnreachableNode;
 use clap::Args;
 
 use super::CliError;

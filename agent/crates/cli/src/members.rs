@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use basic_agent_api_types::members::{Member, Members as List};
+use basic_agent_types::members::{Member, Members as List};
 use clap::Args;
 
 use super::CliError;

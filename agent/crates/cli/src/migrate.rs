@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::migration::{
-    MigrationStart, MigrationState, MigrationStatus, MigrationSwitch,
-};
 use basic_agent_config::durations::parse_duration;
 use basic_agent_config::{Environment, Printable};
+use basic_agent_types::migration::{
+    MigrationStart, MigrationState, MigrationStatus, MigrationSwitch,
+};
 use clap::{Args, Subcommand};
 use serde_json::json;
 

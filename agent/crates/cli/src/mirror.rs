@@ -68,7 +68,7 @@ impl Mirror {
                 table.row(
                     [
                         head.id(),
-                        basic_agent_api_types::rfc3339_of_ms(head.time),
+                        basic_agent_types::rfc3339_of_ms(head.time),
                         head.node,
                     ]
                     .map(Cell::new)
@@ -113,7 +113,7 @@ fn describe(proposal: &Proposal) -> String {
         Some(head) => format!(
             "The snapshot {} of {} has:",
             head.id(),
-            basic_agent_api_types::rfc3339_of_ms(head.time)
+            basic_agent_types::rfc3339_of_ms(head.time)
         ),
         None => "The mirror has these paths of this host:".to_owned(),
     }];

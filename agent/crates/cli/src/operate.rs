@@ -9,9 +9,9 @@ use std::fmt::Write as _;
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use std::time::Duration;
 
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::members::{Decided, DecisionView, Member, Members, SetWeight};
-use basic_agent_api_types::status::Status;
+use basic_agent_types::Attribution;
+use basic_agent_types::members::{Decided, DecisionView, Member, Members, SetWeight};
+use basic_agent_types::status::Status;
 use clap::Args;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write};
 use std::time::{Duration, Instant};
 
-use basic_agent_backup::Console;
+use basic_agent_cluster::console::Console;
 use basic_agent_config::Printable;
 pub(super) use basic_agent_config::counted;
 use bytesize::ByteSize;

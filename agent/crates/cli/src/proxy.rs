@@ -1,6 +1,6 @@
 //! `proxy` and `strategy`: load balancing and server status.
 
-use basic_agent_api_types::proxy::{
+use basic_agent_types::proxy::{
     Endpoint, Proxy as Response, Route, SetStrategy, StrategyOverride, StrategySet,
 };
 use basic_balancer::{HashKey, Preference};

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use basic_agent_api_types::public::{AddressList, AddressStatus, Proof, ProofList, StoreStatus};
+use basic_agent_types::public::{AddressList, AddressStatus, Proof, ProofList, StoreStatus};
 
 use crate::client::{Client, Target};
 use crate::gaps::Gaps;

@@ -4,7 +4,7 @@
 //! once it is healthy. The command does not wait; `members` shows the probe result, and `remove` unregisters the
 //! server.
 
-use basic_agent_api_types::members::Member;
+use basic_agent_types::members::Member;
 use clap::Args;
 use serde_json::json;
 
@@ -13,8 +13,8 @@ use super::client::{Client, Target};
 use super::flags::{ClientArgs, FormatArgs};
 use super::output::Output;
 use super::user::user;
+use basic_agent_cluster::servers::Request;
 use basic_agent_config::Printable;
-use basic_agent_control::servers::Request;
 
 /// Flags of `register`.
 #[derive(Debug, Args)]

@@ -1,7 +1,7 @@
 //! `reload`: applies the agent's changed configuration file.
 
-use basic_agent_api_types::settings::SettingsStatus;
 use basic_agent_config::{Environment, Printable};
+use basic_agent_types::settings::SettingsStatus;
 use clap::Args;
 use serde_json::json;
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::autopilot::{
-    AppList, AppProcess, AppProcesses, Phase, ProcessState, ServiceKind,
-};
-use basic_agent_autopilot::rollout::Kind;
-use basic_agent_autopilot::rollout::command::{Next, Sequence};
 use basic_agent_config::Printable;
 use basic_agent_config::durations::parse_duration;
+use basic_agent_release::rollout::Kind;
+use basic_agent_release::rollout::command::{Next, Sequence};
+use basic_agent_types::autopilot::{
+    AppList, AppProcess, AppProcesses, Phase, ProcessState, ServiceKind,
+};
 use clap::Args;
 use serde_json::json;
 

@@ -6,15 +6,15 @@ use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
 use std::{env, io};
 
+use basic_agent_cluster::error::RunError;
+use basic_agent_cluster::members::generations;
 use basic_agent_setup::replaced;
-use basic_agent_wiring::error::RunError;
-use basic_agent_wiring::generations;
 use clap::Args;
 
 use basic_agent_backup::standby::StandbyFiles;
+use basic_agent_cluster::instrumentation::telemetry;
+use basic_agent_cluster::os::resources::OpenFiles;
 use basic_agent_config::{Config, Environment, Loaded, PeerSecret};
-use basic_agent_control::os::resources::OpenFiles;
-use basic_agent_observe::telemetry;
 use basic_agent_setup::standby;
 use basic_agent_setup::takeover::Takeover;
 use basic_os::program::Program;

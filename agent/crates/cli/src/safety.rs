@@ -2,9 +2,8 @@
 
 use std::time::SystemTime;
 
-use basic_agent_api_types::database::DatabaseStatus;
-use basic_agent_api_types::safety::SiteState;
-use basic_agent_api_types::safety::{BackupState, Redundancy, Safety};
+use basic_agent_types::database::DatabaseStatus;
+use basic_agent_types::safety::{BackupState, Redundancy, Safety, SiteState};
 
 use crate::output::{Colour, Output, counted, shown};
 use crate::time::{age_of, span};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::sinks::{
+use basic_agent_config::Printable;
+use basic_agent_types::sinks::{
     DeadLetter, DeadLetterList, SinkCount, SinkList, SinkPreview, SinkRepair, SinkReport,
     SinkVerdict,
 };
-use basic_agent_config::Printable;
 use clap::{Args, Subcommand};
 use serde_json::json;
 

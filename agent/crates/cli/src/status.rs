@@ -6,17 +6,17 @@
 use std::fmt::Write as _;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::access::AccessPolicy;
-use basic_agent_api_types::alerts::{ClusterFinding, ClusterFindings};
-use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_api_types::inspection::Inspection;
-use basic_agent_api_types::members::Members;
-use basic_agent_api_types::proxy::Endpoint;
-use basic_agent_api_types::safety::Safety;
-use basic_agent_api_types::status::Status as Report;
+use basic_agent_types::access::AccessPolicy;
+use basic_agent_types::alerts::{ClusterFinding, ClusterFindings};
+use basic_agent_types::finding::{Finding, Kind};
+use basic_agent_types::inspection::Inspection;
+use basic_agent_types::members::Members;
+use basic_agent_types::proxy::Endpoint;
+use basic_agent_types::safety::Safety;
+use basic_agent_types::status::Status as Report;
 use clap::Args;
 
-use basic_agent_control::os::resources::bytes;
+use basic_agent_cluster::os::resources::bytes;
 
 use super::CliError;
 use super::client::{Client, Target};
@@ -267,9 +267,9 @@ fn describe(
     text
 }
 
-fn database(report: &basic_sql::Report) -> String {
+fn database(report: &basic_database_types::Report) -> String {
     let problems = report.nodes.iter().flat_map(|node| &node.problems);
-    let hints = problems.filter(|problem| problem.code == basic_sql::Code::Hint);
+    let hints = problems.filter(|problem| problem.code == basic_database_types::Code::Hint);
     let hints = hints.map(|hint| format!("hint: {hint}; {}", hint.next));
     let lines = std::iter::once(report.to_string()).chain(hints);
     Vec::from_iter(lines.map(|line| shown(&line).to_string())).join("\n")

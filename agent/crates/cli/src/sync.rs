@@ -7,10 +7,10 @@
 use std::fmt::Write as _;
 use std::time::SystemTime;
 
-use basic_agent_api_types::replication::{OriginProgress, PeerProgress, ReplicaLine, SyncPeers};
+use basic_agent_types::replication::{OriginProgress, PeerProgress, ReplicaLine, SyncPeers};
 use clap::{Args, Subcommand};
 
-use basic_agent_control::os::resources::bytes;
+use basic_agent_cluster::os::resources::bytes;
 
 use super::CliError;
 use super::client::{Client, Target};

@@ -4,8 +4,8 @@
 
 use std::io;
 
-use basic_agent_api_types::sinks::AnyTaskStatus;
-use basic_agent_api_types::tasks::{Status, TaskAccepted, TaskList, TaskView};
+use basic_agent_types::sinks::AnyTaskStatus;
+use basic_agent_types::tasks::{Status, TaskAccepted, TaskList, TaskView};
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser};
 use clap::{Args, Subcommand};
 

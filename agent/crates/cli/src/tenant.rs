@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::access::{Tenant, TenantList, TenantStatus};
-use basic_agent_client::{Client, Target};
+use basic_agent_cluster::client::{Client, Target};
 use basic_agent_config::Environment;
+use basic_agent_types::access::{Tenant, TenantList, TenantStatus};
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use serde_json::json;

@@ -3,16 +3,16 @@
 use std::time::{Duration, SystemTime};
 
 use basic_agent_config::durations::parse_duration;
-use basic_agent_peer::Invitation;
 use basic_agent_setup::SetupError;
+use basic_peer::Invitation;
 use clap::Args;
 use serde_json::json;
 
 use super::CliError;
 use super::output::Output;
 use super::settings::SettingsArgs;
+use basic_agent_cluster::keys::{Credential, JoinToken, KeyFile, TokenError};
 use basic_agent_config::{Config, Environment, HostPort, PeerSecret};
-use basic_agent_control::keys::{Credential, JoinToken, KeyFile, TokenError};
 
 /// How long a token is valid, unless `--expires` says otherwise.
 pub(super) const LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);

@@ -3,16 +3,16 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::members::Members;
-use basic_agent_api_types::safety::Safety;
-use basic_agent_api_types::sinks::SinkList;
 use basic_agent_config::{Environment, Loaded};
 use basic_agent_setup::SetupError;
 use basic_agent_setup::apply::confirm;
 use basic_agent_setup::systemd::service;
 use basic_agent_setup::uninstall::role::{self, Standing};
 use basic_agent_setup::uninstall::{self, Role, departure};
+use basic_agent_types::Attribution;
+use basic_agent_types::members::Members;
+use basic_agent_types::safety::Safety;
+use basic_agent_types::sinks::SinkList;
 use basic_membership::Identity;
 use basic_os::unit::systemctl;
 use clap::Args;
@@ -150,7 +150,7 @@ impl Cluster {
             // systemd holds the API's port for an agent that keeps failing to start, so that one seems silent.
             Err(CliError::Client(ClientError::Unreachable { .. } | ClientError::Silent { .. })) => {
                 let roster = basic_membership::roster::read(
-                    &basic_agent_wiring::settings::roster_file(settings),
+                    &basic_agent_cluster::settings::roster_file(settings),
                 );
                 let known = roster.map(|all| {
                     let others = all.into_iter().filter(|it| it.id.as_str() != own_id);
@@ -163,7 +163,7 @@ impl Cluster {
         let is_retired = settings.node.is_witness()
             || settings.node.is_rehearsal()
             || basic_agent_backup::standby::StandbyFiles::in_data_dir(data_dir).exist()
-            || basic_agent_control::generation::Replacement::file_in(data_dir).exists()
+            || basic_agent_cluster::generation::Replacement::file_in(data_dir).exists()
             || doctor::is_removed(data_dir);
         let has_writer = settings.needs_writer()
             || settings.database.is_primary()

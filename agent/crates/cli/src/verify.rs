@@ -7,11 +7,9 @@ use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::sinks::SinkRepair;
-use basic_agent_api_types::verify::{
-    DifferingKey, Hold, KeyName, Verification, VerificationProgress,
-};
+use basic_agent_types::Attribution;
+use basic_agent_types::sinks::SinkRepair;
+use basic_agent_types::verify::{DifferingKey, Hold, KeyName, Verification, VerificationProgress};
 use clap::Args;
 use serde_json::json;
 use tokio::time::sleep;

@@ -3,10 +3,9 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use basic_agent_peer::ClientCertificate;
-
 use super::address::Listed;
 use super::value::{Choice, Setting, ValueError};
+use crate::client_certificate::ClientCertificate;
 
 /// The access settings of `[api]`.
 #[derive(Debug, Clone, PartialEq)]

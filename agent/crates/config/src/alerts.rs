@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basic_agent_api_types::finding::{Kind, Severity};
+use basic_agent_types::finding::{Kind, Severity};
 use toml_edit::Value;
 
 use super::hook::WebhookUrl;

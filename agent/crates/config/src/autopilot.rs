@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use basic_agent_api_types::files::FileId;
+use basic_agent_types::files::FileId;
 
 use crate::hook::CommandLine;
 

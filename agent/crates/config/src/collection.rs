@@ -3,8 +3,8 @@
 use basic_sync::model::document::Merge;
 use basic_sync::model::{Collection, InvalidName};
 
-use basic_agent_api_types::RESERVED_PREFIX;
-use basic_agent_api_types::access::split_collection;
+use basic_agent_types::RESERVED_PREFIX;
+use basic_agent_types::access::split_collection;
 
 use super::printable::Printable;
 use super::suggestion::Hint;

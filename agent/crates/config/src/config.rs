@@ -10,7 +10,7 @@ use basic_sync::model::document::Merge;
 use bytesize::ByteSize;
 use ipnet::IpNet;
 
-use basic_agent_peer::{CertificateFiles, ClientCertificate};
+use basic_peer::CertificateFiles;
 
 use basic_balancer::probe::ProbeOptions;
 
@@ -21,6 +21,7 @@ use super::name::{ClusterName, NodeName};
 use super::probe::{ProbeHeader, ProbeHost, ProbeMode, StatusRange};
 use super::route::RouteResponse;
 use super::value::Choice;
+use crate::client_certificate::ClientCertificate;
 
 /// The node's identity.
 #[derive(Debug, Clone, PartialEq)]

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use basic_sql_types::Endpoint;
+use basic_database_types::Endpoint;
 use toml_edit::{Array, Value};
 
 use super::hook::{CommandLine, strings, texts};
@@ -48,7 +48,7 @@ pub struct DatabaseConfig {
 
 impl DatabaseConfig {
     /// The URL as the drivers take it, with the password file.
-    pub fn connection_url(&self) -> Option<basic_sql_types::DatabaseUrl> {
+    pub fn connection_url(&self) -> Option<basic_database_types::DatabaseUrl> {
         let url = self.url.as_ref()?.parsed().clone();
         Some(url.with_password_file(self.password_file.clone()))
     }
@@ -159,7 +159,7 @@ impl Choice for Migrations {
 #[derive(Clone, PartialEq, Eq)]
 pub struct DatabaseUrl {
     text: String,
-    parsed: basic_sql_types::DatabaseUrl,
+    parsed: basic_database_types::DatabaseUrl,
 }
 
 impl DatabaseUrl {
@@ -169,7 +169,7 @@ impl DatabaseUrl {
     }
 
     /// Its parts. To connect, use [`DatabaseConfig::connection_url`], which adds the password file.
-    pub fn parsed(&self) -> &basic_sql_types::DatabaseUrl {
+    pub fn parsed(&self) -> &basic_database_types::DatabaseUrl {
         &self.parsed
     }
 }

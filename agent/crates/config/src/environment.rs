@@ -23,11 +23,12 @@ const API: &str = "BASIC_AGENT_API";
 /// The token for `join`, unless one is given as an argument.
 pub(crate) const JOIN_TOKEN: &str = "BASIC_AGENT_JOIN_TOKEN";
 /// The credentials of client commands.
-const CLIENT: [&str; 4] = [
+const CLIENT: [&str; 5] = [
     "BASIC_AGENT_TOKEN",
     "BASIC_AGENT_TOKEN_FILE",
     "BASIC_AGENT_CA_FILE",
     "BASIC_AGENT_TENANT",
+    "BASIC_AGENT_LINK_TOKEN",
 ];
 
 /// The variables that concern the agent, as they were when the program started.

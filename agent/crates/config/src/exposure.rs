@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use basic_agent_api_types::access::AccessWarning;
+use basic_agent_types::access::AccessWarning;
 
 use crate::Loaded;
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use http::uri::{Scheme, Uri};
 use toml_edit::{Array, Value};
 
-use basic_agent_api_types::event_kind::Kind;
+use basic_agent_types::event_kind::Kind;
 
 use super::address::HostPort;
 use super::suggestion::{self, Hint};

@@ -1,12 +1,26 @@
-//! Turns a file, the environment and flags into one validated [`Config`].
+//! The agent's own settings: turns a file, the environment and flags into one validated `Config`.
 //!
-//! `schema/` describes every key. Parsing, flags, `config show` and `config default` are derived from it, and
-//! [secrets](PeerSecret) are resolved in one place. The [`Sources`] are at most one TOML file, the `BASIC_AGENT_*`
-//! variables and the flags, each overriding the one before. The result is [`Loaded`]: typed settings, each with its
-//! [`Origin`].
+//! The `Sources` are at most one TOML file, the `BASIC_AGENT_*` variables and the flags, each overriding the one before.
+//! The result is `Loaded`: typed settings, each with its `Origin`. All errors are found in one pass, before anything is
+//! opened or bound, and reported together in `ConfigErrors`. Overridden values are validated too.
 //!
-//! All errors are found in one pass, before anything is opened or bound, and reported together in [`ConfigErrors`].
-//! Overridden values are validated too.
+//! In the order of loading:
+//! - `schema`, `key`, `family`, `value`: describe every key. Parsing, flags, `config show` and `config default` are
+//!   derived from them.
+//! - `file`, `environment`, `flag`, `sources`, `layer`: read the sources.
+//! - `load`, `origin`, `origins`: merge them, and read each key once. `secrets` resolves the cluster's secret.
+//! - `check`, `conflict`, `root_commands`, `exposure`: the rules that span several settings.
+//! - `problem`, `suggestion`, `printable`: the errors and their text.
+//! - `settings`, `config`: the result.
+//!
+//! Afterwards:
+//! - `reload`: which settings can change while the agent runs.
+//! - `render`, `redact`: print the settings without their passwords.
+//! - `by_name`: settings by their dotted names, for commands that edit a file.
+//! - `installation`: the record that `--detect` writes.
+//!
+//! Each other module has one section of the settings, such as `database` or `deploy`, or one type of value, such as
+//! `address` or `durations`.
 
 mod access;
 mod address;
@@ -17,6 +31,7 @@ mod backup_key;
 mod buffers;
 pub mod by_name;
 mod check;
+pub mod client_certificate;
 mod collection;
 mod compose;
 mod config;

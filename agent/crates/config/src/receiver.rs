@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use basic_agent_api_types::finding::Severity;
+use basic_agent_types::finding::Severity;
 
 use crate::address::Listed;
 use crate::https::Email;

@@ -5,8 +5,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use basic_agent_api_types::RESERVED_PREFIX;
-use basic_agent_api_types::sinks::{SinkFormat, SinkMode};
+use basic_agent_types::RESERVED_PREFIX;
+use basic_agent_types::sinks::{SinkFormat, SinkMode};
 use basic_sync::model::Collection;
 use toml_edit::{InlineTable, Value};
 
@@ -125,7 +125,7 @@ pub(crate) struct Text(pub(crate) String);
 pub(crate) struct TextMap<const SECRET: bool>(pub(crate) BTreeMap<String, String>);
 
 pub(crate) fn check_name(name: &str) -> Result<(), Fault> {
-    if basic_agent_api_types::sinks::is_name(name) {
+    if basic_agent_types::sinks::is_name(name) {
         return Ok(());
     }
     let expected = "a name of 1 to 64 ASCII letters, digits, \"-\" or \"_\"";

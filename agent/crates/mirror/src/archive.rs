@@ -9,9 +9,8 @@ use std::collections::BTreeSet;
 use std::io::{self, BufRead, Read, Write};
 use std::time::{Duration, SystemTime};
 
-use basic_agent_backup::Console;
-use basic_agent_backup::mirror::Archive;
-use basic_agent_backup::storage::Error;
+use basic_agent_cluster::backups::archive::{Archive, ArchiveError};
+use basic_agent_cluster::console::Console;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -20,7 +19,7 @@ use tracing::info;
 use crate::blueprint::Blueprint;
 use crate::snapshot::{Batch, Blob, Digest, Index, Store};
 
-type Result<T> = std::result::Result<T, Error>;
+type Result<T> = std::result::Result<T, ArchiveError>;
 
 const PART_BYTES: usize = 4 << 20;
 const VOLUMES_MAX: usize = 2000;
@@ -57,7 +56,7 @@ struct Joiner {
 
 /// Copies the files of the wanted blueprint into a store. `None` if there is none.
 pub async fn fetch(
-    archive: &Archive<'_>,
+    archive: &dyn Archive,
     store: &Store,
     output: &mut dyn Console,
 ) -> Result<Option<Blueprint>> {
@@ -76,7 +75,7 @@ pub async fn fetch(
 
 /// A standby site lacks only the newest volumes, so they are read from the end, in growing groups.
 async fn complete(
-    archive: &Archive<'_>,
+    archive: &dyn Archive,
     store: &Store,
     version: Version,
     output: &mut dyn Console,
@@ -95,7 +94,7 @@ async fn complete(
 }
 
 async fn fetch_volumes(
-    archive: &Archive<'_>,
+    archive: &dyn Archive,
     store: &Store,
     chain: u64,
     volumes: &[Volume],
@@ -133,13 +132,13 @@ async fn fetch_volumes(
 }
 
 pub(crate) async fn put(
-    archive: &Archive<'_>,
+    archive: &dyn Archive,
     store: &Store,
     blueprint: Blueprint,
     retention: Duration,
 ) -> Result<()> {
     let last = match archive.version().await {
-        Err(Error::WrongKey | Error::Corrupt(_)) => None,
+        Err(ArchiveError::Undecryptable(_)) => None,
         last => parse(last?)?,
     };
     if last
@@ -151,7 +150,7 @@ pub(crate) async fn put(
     let mut blobs = contents(store, &blueprint)
         .await?
         .ok_or_else(|| io::Error::other("this host lacks files of its snapshot"))?;
-    let chain = basic_agent_api_types::millis(SystemTime::now())
+    let chain = basic_agent_types::millis(SystemTime::now())
         .max(last.as_ref().map_or(0, |last| last.chain + 1));
     let mut version = Version {
         blueprint,
@@ -183,7 +182,7 @@ pub(crate) async fn put(
 }
 
 async fn put_volume(
-    archive: &Archive<'_>,
+    archive: &dyn Archive,
     chain: u64,
     store: Store,
     blobs: BTreeSet<Blob>,
@@ -217,7 +216,7 @@ async fn put_volume(
     Ok(volume)
 }
 
-async fn delete_expired_chains(archive: &Archive<'_>, current: u64) -> Result<()> {
+async fn delete_expired_chains(archive: &dyn Archive, current: u64) -> Result<()> {
     let Some(oldest) = parse(archive.oldest_version().await?)? else {
         return Ok(());
     };
@@ -329,19 +328,12 @@ fn part_name(chain: u64, volume: u64, number: u32) -> String {
 
 #[cfg(test)]
 mod tests {
+    use basic_agent_backup::mirror::StoredArchive;
+    use basic_agent_backup::storage::{Location, Storage};
+    use basic_agent_cluster::console::Unwatched;
     use serde_json::json;
 
     use super::*;
-    use basic_agent_backup::storage::{Location, Storage};
-
-    struct Unwatched;
-
-    impl Console for Unwatched {
-        fn remark(&mut self, _: &str) {}
-        fn progress(&mut self, _: &str, _: u64, _: Option<u64>) {}
-        fn count(&mut self, _: &str, _: &str, _: u64) {}
-        fn end_progress(&mut self) {}
-    }
 
     fn blueprint(store: &Store, files: &[&[u8]]) -> Blueprint {
         let mut batch = Batch::new(store).unwrap();
@@ -363,7 +355,7 @@ mod tests {
     async fn a_version_adds_only_its_new_files_and_comes_back_whole_or_fails() {
         let top = tempfile::tempdir().unwrap();
         std::fs::write(top.path().join(".basic-agent"), "").unwrap();
-        let archive = Archive::of_writer(
+        let archive = StoredArchive::of_writer(
             Storage::open(
                 &Location::Directory(top.path().to_owned()),
                 &Default::default(),
@@ -389,7 +381,7 @@ mod tests {
         archive.delete(&parts[0]).await.unwrap();
         assert!(matches!(
             fetch(&archive, &other, &mut Unwatched).await,
-            Err(Error::Missing(_))
+            Err(ArchiveError::Missing(_))
         ));
     }
 }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::{Config, Installation};
-use basic_agent_inspect::names::file_name;
-use basic_agent_inspect::roots::{children, entries, matching};
+use basic_os::host::listing::{children, entries, matching};
+use basic_os::host::names::file_name;
 use serde::{Deserialize, Serialize};
 
 use crate::comparison::Description;

@@ -12,9 +12,9 @@ pub enum Error {
     #[error("`{0}` has failed: {1}")]
     Program(String, Failure),
     #[error(transparent)]
-    Edit(#[from] basic_agent_rollout::files::EditError),
+    Edit(Box<dyn std::error::Error + Send + Sync>),
     #[error(transparent)]
-    Caddy(#[from] basic_agent_inspect::site::caddy_check::CheckError),
+    Caddy(#[from] basic_agent_site::caddy_check::CheckError),
     #[error("the call to {0} has failed: {1}")]
     Peer(String, io::Error),
     #[error("the work was cut short: {0}")]

@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_control::rpc::Rpc;
+use basic_agent_cluster::rpc::Rpc;
 use basic_membership::{Cluster, Member};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;

@@ -1,34 +1,48 @@
-//! Makes sure that a standby is the same server as the writer, apart from the data, which other crates replicate.
+//! Finds what belongs to the app, and makes sure that a standby is the same server as the writer. Other crates
+//! replicate the data.
 //!
-//! - [`comparison`] describes each host's system and settings, and reports how they differ. Every cluster has it.
-//! - [`snapshot`] captures the app's trees and settings, stores them, and applies them to a host. It knows no cluster.
-//! - [`node`] is the mirror: it sends the writer's snapshots to the standbys. A cluster must ask for it.
-//! - [`blueprint`] adds the packages and the accounts to a snapshot, for a host that has nothing yet.
-//! - [`archive`] keeps blueprints with the backups, and [`standby_site`] installs them from there.
+//! What belongs to the app, for both the set-up's plan and the running agent:
+//! - `inspect`: its processes, units, crontab lines and containers.
+//! - `inventory`: gives each place of its files a class.
+//! - `coverage`: which of that state no setting covers.
+//! - `programs`: the programs that the agent runs for it, and the files that they name.
+//! - `update`: when a deployment has last changed its files.
 //!
-//! `programs` finds what the app consists of, [`validation`] has those programs check their settings, and `exchange`
-//! tells the nodes about each other.
-//! This crate knows nothing of how the app is supervised, or of how a host is set up.
+//! Equal hosts:
+//! - `comparison`: describes each host's system and settings, and reports how they differ. Every cluster has it.
+//! - `snapshot`: captures the app's trees and settings, stores them, and applies them to a host. It knows no cluster.
+//! - `node`: the mirror, which sends the writer's snapshots to the standbys. A cluster must ask for it.
+//! - `validation`: has programs check their own settings.
+//! - `blueprint`: adds the packages and the accounts to a snapshot, for a host that has nothing yet.
+//! - `archive`: keeps blueprints with the backups, and `standby_site` installs them from there.
+//! - `exchange`, `error`: one value of each node that all nodes know, and what can fail.
+//!
+//! This crate reaches the backups only through `basic_agent_cluster::backups`. The crate `release` implements its traits
+//! `Deployments` and `SharedFiles`. It knows nothing of how a host is set up.
 
 pub mod archive;
 pub mod blueprint;
 pub mod comparison;
+pub mod coverage;
 mod error;
 mod exchange;
+pub mod inspect;
+pub mod inventory;
 pub mod node;
 mod programs;
 pub mod snapshot;
 pub mod standby_site;
+pub mod update;
 pub mod validation;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_agent_cluster::conditions::Conditions;
+use basic_agent_cluster::rpc::Rpc;
+use basic_agent_cluster::writer::Writer;
 use basic_agent_config::{Config, Loaded};
-use basic_agent_control::conditions::Conditions;
-use basic_agent_control::rpc::Rpc;
-use basic_agent_rollout::files::Files;
-use basic_agent_wiring::writer::Writer;
 use futures_util::future::BoxFuture;
 
 pub use error::Error;
@@ -44,7 +58,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 pub struct Parts {
     pub settings: tokio::sync::watch::Receiver<Loaded>,
     pub rpc: Rpc,
-    pub files: Files,
+    pub files: Arc<dyn SharedFiles>,
     pub writer: Writer,
     pub conditions: Conditions,
     pub deployments: Arc<dyn Deployments>,
@@ -86,6 +100,18 @@ pub trait Deployments: Send + Sync {
         &'a self,
         writing: BoxFuture<'a, Result<(), Error>>,
     ) -> BoxFuture<'a, Result<(), Error>>;
+}
+
+/// What this crate needs to know of the shared files, which reach the other hosts by their own way.
+pub trait SharedFiles: Send + Sync {
+    /// The paths at which a stored version is delivered.
+    fn managed_paths(&self) -> Vec<PathBuf>;
+    /// Whether a delivered file differs from its version.
+    fn has_edits(&self) -> bool;
+    /// Returns when a comparison has found a new edit.
+    fn edit_found(&self) -> BoxFuture<'_, ()>;
+    /// Stores each edited file as a new version.
+    fn publish_edits(&self) -> BoxFuture<'_, Result<(), Error>>;
 }
 
 /// What knows whether the next writer's host is the same server.

@@ -5,9 +5,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use basic_agent_config::{Config, ProcessOverrides, ServiceLaunch};
-use basic_agent_inspect::names;
-use basic_agent_inspect::roots::{entries, matching};
-use basic_agent_inspect::site::renewal::assignments;
+use basic_agent_site::renewal::assignments;
+use basic_os::host::listing::{entries, matching};
+use basic_os::host::names;
 
 use crate::error::{Result, run};
 

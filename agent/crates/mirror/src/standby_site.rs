@@ -3,10 +3,10 @@
 use std::io;
 use std::time::{Instant, SystemTime};
 
-use basic_agent_backup::Console;
-use basic_agent_backup::mirror::{Archive, Follow};
+use async_trait::async_trait;
+use basic_agent_cluster::backups::archive::{Archive, Follow};
+use basic_agent_cluster::console::Console;
 use basic_agent_config::Config;
-use futures_util::future::LocalBoxFuture;
 use tracing::info;
 
 use crate::blueprint::Blueprint;
@@ -28,29 +28,28 @@ pub struct Installer {
     collected: Option<Instant>,
 }
 
+#[async_trait(?Send)]
 impl Follow for Installer {
-    fn follow<'a>(
-        &'a mut self,
-        archive: Archive<'a>,
-        settings: &'a Config,
-        output: &'a mut dyn Console,
-    ) -> LocalBoxFuture<'a, io::Result<Vec<String>>> {
-        Box::pin(async move {
-            let newest = archive.newest_name().await.map_err(io::Error::other)?;
-            if let Some(name) = newest
-                && self.installed.as_ref().is_none_or(|(own, _)| *own != name)
-                && let Some(blueprint) = archive::fetch(&archive, &Store::of_host(), output)
-                    .await
-                    .map_err(io::Error::other)?
-            {
-                self.install(blueprint.trees, settings.clone())
-                    .await
-                    .map_err(io::Error::other)?;
-                self.installed = Some((name, blueprint));
-                self.shortcomings = None;
-            }
-            self.compare(settings).map_err(io::Error::other)
-        })
+    async fn follow(
+        &mut self,
+        archive: &dyn Archive,
+        settings: &Config,
+        output: &mut dyn Console,
+    ) -> io::Result<Vec<String>> {
+        let newest = archive.newest_name().await.map_err(io::Error::other)?;
+        if let Some(name) = newest
+            && self.installed.as_ref().is_none_or(|(own, _)| *own != name)
+            && let Some(blueprint) = archive::fetch(archive, &Store::of_host(), output)
+                .await
+                .map_err(io::Error::other)?
+        {
+            self.install(blueprint.trees, settings.clone())
+                .await
+                .map_err(io::Error::other)?;
+            self.installed = Some((name, blueprint));
+            self.shortcomings = None;
+        }
+        self.compare(settings).map_err(io::Error::other)
     }
 }
 
@@ -66,7 +65,7 @@ impl Installer {
             let store = Store::of_host();
             let state = store.state()?;
             if state.pending.is_some() || state.current().is_none_or(|own| own.index != index) {
-                let now = basic_agent_api_types::millis(SystemTime::now());
+                let now = basic_agent_types::millis(SystemTime::now());
                 let head = Head::after(state.current(), index, SOURCE, now, None);
                 info!(
                     snapshot = head.id(),

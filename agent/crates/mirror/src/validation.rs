@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use basic_agent_inspect::names::file_name;
-use basic_agent_inspect::roots::entries;
-use basic_agent_inspect::site::caddy_check;
-use basic_agent_inspect::site::server::WebServer;
+use basic_agent_site::caddy_check;
+use basic_agent_site::server::WebServer;
+use basic_os::host::listing::entries;
+use basic_os::host::names::file_name;
 use basic_os::program::Program;
 
 use crate::error::{Error, Result, run};

@@ -5,10 +5,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_api_types::nodes::NodeResources;
-use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_agent_control::rpc::Rpc;
+use basic_agent_cluster::instrumentation::{Encoder, Monitored};
+use basic_agent_cluster::rpc::Rpc;
+use basic_agent_types::finding::{Finding, Kind};
+use basic_agent_types::nodes::NodeResources;
 use basic_membership::{Cluster, Incarnation, Member, NodeId};
 use tokio::sync::watch;
 use tracing::debug;

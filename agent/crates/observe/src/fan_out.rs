@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use basic_agent_api_types::series::UnreachableNode;
+use basic_agent_types::series::UnreachableNode;
 use basic_membership::NodeId;
 
 /// How long a node may take to report what it has in memory.

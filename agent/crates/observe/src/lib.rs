@@ -5,6 +5,8 @@
 //! - `status`, `findings`: the status report, and the problems derived from that state.
 //! - `metrics`: the families that `/metrics` serves.
 //! - `nodes`: each agent's version and its host's CPU and disk usage.
+//! - `builds`: reports nodes that run different builds of the agent.
+//! - `scaling`: advises on the number of nodes.
 //! - `alerts`: findings and thresholds that persist, with one notification per cluster.
 //!
 //! History, which each node keeps for itself:
@@ -14,8 +16,10 @@
 //! - `series`: the history of selected metrics.
 //! - `traces`: the spans of sampled requests.
 //!
-//! `telemetry` sets up the agent's own logging, and `fan_out` gathers the results of calls to every
-//! node. The HTTP handlers are not here: the `api` crate calls into these modules.
+//! `fan_out` gathers the results of calls to every node.
+//!
+//! This crate knows no other feature: they report through `basic_agent_cluster::instrumentation`.
+//! The HTTP handlers are not here: the `api` crate calls into these modules.
 
 pub mod alerts;
 pub mod builds;
@@ -26,10 +30,10 @@ pub mod logs;
 pub mod metrics;
 pub mod monitor;
 pub mod nodes;
+pub mod scaling;
 mod segments;
 pub mod series;
 mod status;
-pub mod telemetry;
 pub mod traces;
 
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -5,21 +5,20 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
-use basic_agent_api_types::finding::Finding;
+use basic_agent_cluster::clock::ClockGuard;
+use basic_agent_cluster::health::LocalHealth;
+use basic_agent_cluster::instrumentation::{Monitored, TaskFigures};
+use basic_agent_cluster::operations::{ConflictLatch, Strategies};
+use basic_agent_cluster::records::Records;
+use basic_agent_cluster::scrub::Scrub;
+use basic_agent_cluster::servers::Registry;
 use basic_agent_config::Config;
-use basic_agent_control::clock::ClockGuard;
-use basic_agent_control::health::LocalHealth;
-use basic_agent_control::instrumentation::Monitored;
-use basic_agent_control::operations::{ConflictLatch, Strategies};
-use basic_agent_control::records::Records;
-use basic_agent_control::scrub::Scrub;
-use basic_agent_control::servers::Registry;
-use basic_agent_delivery::sync_tasks::SyncTasks;
-use basic_agent_peer::Statistics;
+use basic_agent_types::finding::Finding;
 use basic_balancer::Balancer;
 use basic_balancer::metrics::ProxyMetrics;
 use basic_membership::Cluster;
-use basic_sql::Database;
+use basic_peer::Statistics;
+use basic_rows::Database;
 use basic_sync::net::Handle;
 use tokio::sync::{Semaphore, watch};
 
@@ -47,7 +46,7 @@ pub struct Sources {
     pub clock: ClockGuard,
     pub scrub: Scrub,
     pub registry: Registry,
-    pub sync_tasks: SyncTasks,
+    pub sync_tasks: std::sync::Arc<dyn TaskFigures>,
     pub began: Instant,
     /// The API's `watches_max` permits for event streams.
     pub watch_permits: Arc<Semaphore>,

@@ -3,10 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
-use basic_agent_api_types::nodes::{NodeList, NodeResources};
-use basic_agent_api_types::status::Disk;
-use basic_agent_control::os::resources::{DiskSpace, Usage};
-use basic_agent_control::rpc::Rpc;
+use basic_agent_cluster::os::resources::{DiskSpace, Usage};
+use basic_agent_cluster::rpc::Rpc;
+use basic_agent_types::nodes::{NodeList, NodeResources};
+use basic_agent_types::status::Disk;
 use tokio::task::spawn_blocking;
 
 use crate::fan_out;

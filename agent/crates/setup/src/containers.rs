@@ -7,10 +7,10 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use basic_agent_compose::Compose;
-use basic_agent_compose::server::{Kind, Server, Start};
+use basic_agent_app::compose::Compose;
+use basic_agent_app::compose::server::{Kind, Server, Start};
+use basic_agent_cluster::stores::redis;
 use basic_agent_config::Config;
-use basic_agent_wiring::redis;
 use basic_os::paths::{self, Intent};
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
@@ -311,7 +311,7 @@ async fn save_redis(
         Err(error)
             if matches!(
                 error.code,
-                basic_sql::Code::Connection | basic_sql::Code::Authentication
+                basic_database_types::Code::Connection | basic_database_types::Code::Authentication
             ) =>
         {
             warn!(%error, "cannot save the data in Redis, so only what it saves when it stops is kept");

@@ -4,9 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use basic_agent_cluster::keys::{KeyFileError, TokenError};
+use basic_agent_cluster::settings::ownership;
 use basic_agent_config::{ConfigErrors, SecretError};
-use basic_agent_control::keys::{KeyFileError, TokenError};
-use basic_agent_wiring::ownership;
 use basic_membership::{IdentityError, NodeId};
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
@@ -68,9 +68,9 @@ impl Error {
     }
 }
 
-impl From<basic_agent_inspect::Error> for Error {
-    fn from(error: basic_agent_inspect::Error) -> Self {
-        use basic_agent_inspect::Error as Inspection;
+impl From<basic_agent_site::error::Error> for Error {
+    fn from(error: basic_agent_site::error::Error) -> Self {
+        use basic_agent_site::error::Error as Inspection;
         let next = match error {
             Inspection::ServerWithoutUnit(_) => "stop it, and start it with systemctl",
             Inspection::ServerWithoutFile(_) => {
@@ -233,7 +233,7 @@ pub enum SetupError {
     },
     /// The credentials for contacting the cluster cannot be created.
     #[error(transparent)]
-    Credentials(#[from] basic_agent_peer::CredentialsError),
+    Credentials(#[from] basic_peer::CredentialsError),
     /// The cluster responded and rejected this node.
     #[error("the files were written, but the cluster rejects this node: {reason}")]
     Refused {

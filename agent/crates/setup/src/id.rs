@@ -3,9 +3,9 @@
 use std::net::ToSocketAddrs as _;
 use std::path::{Path, PathBuf};
 
+use basic_agent_cluster::keys::Admission;
+use basic_agent_cluster::os::addresses;
 use basic_agent_config::FlagValue;
-use basic_agent_control::keys::Admission;
-use basic_agent_control::os::addresses;
 use basic_membership::{Identity, NodeId};
 
 use crate::join::refuse_taken;
@@ -45,7 +45,7 @@ pub fn for_joining(
 
 /// The name of this host, without its domain.
 pub(crate) fn host_name() -> Option<String> {
-    let name = basic_agent_host::files::kernel_text("/proc/sys/kernel/hostname").ok()??;
+    let name = basic_os::host::files::kernel_text("/proc/sys/kernel/hostname").ok()??;
     name.trim().split('.').next().map(str::to_owned)
 }
 

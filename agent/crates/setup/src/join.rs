@@ -5,14 +5,14 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use basic_agent_cluster::generation::Generation;
+use basic_agent_cluster::keys::{Admission, Credential, JoinToken};
+use basic_agent_cluster::members::namesake;
+use basic_agent_cluster::os::addresses::source_for;
+use basic_agent_cluster::settings::choices::{self, Choices};
 use basic_agent_config::{Config, FlagValue, HostPort, Loaded, PeerSecret, SET, SecretError};
-use basic_agent_control::generation::Generation;
-use basic_agent_control::keys::{Admission, Credential, JoinToken};
-use basic_agent_control::os::addresses::source_for;
-use basic_agent_peer::{ConnectError, Connector, Credentials, PeerKeys, Protocol, RedeemError};
-use basic_agent_wiring::choices::{self, Choices};
-use basic_agent_wiring::namesake;
 use basic_membership::{Identity, NodeId};
+use basic_peer::{ConnectError, Connector, Credentials, PeerKeys, Protocol, RedeemError};
 use basic_sync::storage::RedbStorage;
 use futures_util::future::select_ok;
 use tokio::time::timeout;
@@ -55,7 +55,7 @@ pub fn redeem(token: &JoinToken) -> Result<Admission, Error> {
         Credential::Secret(secret) => secret.clone(),
         Credential::Invitation(invitation) => block_on(async {
             let mut causes = Vec::new();
-            let mut next = "start that node's agent, and open its peer port for TCP and UDP";
+            let mut next = "start that node's agent, and open its peer port for TCP and UDP. If that host is lost, get a new token with `basic-agent token` on another";
             for address in token.addresses() {
                 let redeeming = async {
                     let found = resolve(address).await;
@@ -132,7 +132,7 @@ impl Attempt {
 }
 
 impl Outcome {
-    fn of<S>(connected: Result<(S, basic_agent_peer::PeerName), ConnectError>) -> Self {
+    fn of<S>(connected: Result<(S, basic_peer::PeerName), ConnectError>) -> Self {
         match connected {
             Ok((_, name)) => Self::Reached {
                 node: name.into_string(),

@@ -4,7 +4,7 @@
 //! Nothing changes until the operator has confirmed the plan, and what changes afterwards is undone unless the set-up
 //! succeeds. In the order of a set-up:
 //!
-//! - [`inspect`]: finds what belongs to a running app, and where it keeps its state. It is a crate of its own.
+//! - `basic_agent_mirror::inspect`: finds what belongs to a running app, and where it keeps its state.
 //! - `plan`: derives the settings from that, or fits the cluster's to this host. `join` asks the cluster for those.
 //! - `node`, `preflight`, `platform`, `reach`: the new configuration file, and its checks against this host and the cluster.
 //! - `apply`: turns that into `steps`, shows them, and asks. They hand the app to the agent, through `systemd` or at its
@@ -39,7 +39,7 @@ pub mod systemd;
 pub mod takeover;
 pub mod uninstall;
 
-use basic_agent_backup::Console;
+use basic_agent_cluster::console::Console;
 use basic_agent_config::{Config, Printable};
 
 pub use error::{Error, Refusal, SetupError};
@@ -58,7 +58,7 @@ pub trait Operator: Console {
 
 /// Runs a step on this thread, which is enough for one request at a time.
 pub fn block_on<T>(step: impl Future<Output = T>) -> Result<T, Error> {
-    basic_agent_host::block_on(step).map_err(Error::Runtime)
+    basic_os::host::block_on(step).map_err(Error::Runtime)
 }
 
 /// Text from the host, with control characters escaped.

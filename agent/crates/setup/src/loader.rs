@@ -10,10 +10,9 @@ use std::process::{Child, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use basic_agent_cluster::client::local;
+use basic_agent_cluster::stores::redis::settings as redis_access;
 use basic_agent_config::{Loaded, REHEARSAL_LABEL};
-use basic_agent_inspect::fetch;
-use basic_agent_wiring::redis::settings as redis_access;
-use basic_primary::redis;
 use rustix::process::{Pid, Signal, kill_process};
 use toml_edit::{DocumentMut, InlineTable, table, value};
 
@@ -41,7 +40,7 @@ pub(crate) struct Loader {
     child: Child,
     pub(crate) api: SocketAddr,
     log: PathBuf,
-    redis: Option<redis::Config>,
+    redis: Option<basic_redis::Config>,
 }
 
 impl Loader {
@@ -73,11 +72,11 @@ impl Loader {
         };
         let began = Instant::now();
         loop {
-            let status = block_on(fetch::status_at(api))?;
-            let is_open = |status: &basic_agent_api_types::status::Status| status.ready;
+            let status = block_on(local::status_at(api))?;
+            let is_open = |status: &basic_agent_types::status::Status| status.ready;
             let has_further = !node.config.databases.is_empty();
             let safety = has_further
-                .then(|| block_on(fetch::safety_at(api)))
+                .then(|| block_on(local::safety_at(api)))
                 .transpose()?;
             let waits =
                 safety.and_then(|safety| further_activity(safety.as_ref(), status.as_ref()));
@@ -132,7 +131,7 @@ impl Drop for Loader {
 }
 
 /// A Redis without persistence would lose the restored keys when it stops. Its next start loads the snapshot once.
-async fn save_cache(redis: &redis::Config) -> Result<(), basic_sql::Error> {
+async fn save_cache(redis: &basic_redis::Config) -> Result<(), basic_database_types::Error> {
     let persistence = redis.call(&["INFO", "persistence"]).await?;
     if persistence.contains("aof_enabled:0") {
         redis.call(&["SAVE"]).await?;

@@ -10,17 +10,17 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf, absolute};
 
+use basic_agent_cluster::keys::KeyFile;
 use basic_agent_config::{
     Config, ConfigErrors, Environment, FlagValue, Loaded, PeerSecret, SECRET_FILE_NAME, SET,
     SecretError, Sources, write_secret,
 };
-use basic_agent_control::keys::KeyFile;
 use basic_os::atomic::replace;
 use basic_os::paths;
 use basic_os::program::Program;
 
 use crate::error::{Error, Result, SetupError};
-pub(crate) use basic_agent_inspect::unmanaged::quoted;
+pub(crate) use basic_agent_cluster::advice::quoted;
 
 /// Name of the configuration file where none is given.
 pub const FILE_DEFAULT: &str = "basic-agent.toml";
@@ -307,7 +307,7 @@ fn full(path: PathBuf) -> Result<PathBuf, SetupError> {
 
 #[cfg(test)]
 mod tests {
-    use basic_agent_control::keys::ring::InstalledKey;
+    use basic_agent_cluster::keys::ring::InstalledKey;
 
     use super::*;
 

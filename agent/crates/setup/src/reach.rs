@@ -10,15 +10,15 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use basic_agent_compose::Compose;
-use basic_agent_compose::server::{Kind, Server};
+use basic_agent_app::compose::Compose;
+use basic_agent_app::compose::server::{Kind, Server};
+use basic_agent_cluster::rpc::{self, Rpc};
+use basic_agent_cluster::stores::primary;
 use basic_agent_config::{Config, Loaded};
-use basic_agent_control::rpc::{self, Rpc};
-use basic_agent_peer::{Connector, Protocol};
-use basic_agent_wiring::primary;
 use basic_membership::Cluster;
 use basic_membership::transport::probes;
 use basic_os::program::{Failure, Program};
+use basic_peer::{Connector, Protocol};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -141,7 +141,7 @@ pub(crate) async fn database_version(settings: &Config) -> Result<Option<String>
     else {
         return Ok(None);
     };
-    let version = basic_primary::installed_version(server).await;
+    let version = basic_database::installed_version(server).await;
     version
         .map(Some)
         .map_err(|error| crate::error::refuse(error.message, error.next))

@@ -7,14 +7,18 @@ use std::process::Stdio;
 use basic_agent_backup::continuous::Location;
 use basic_agent_backup::restore::{Purpose, Recovery, Remainder};
 use basic_agent_backup::standby::StandbyFiles;
-use basic_agent_inspect::roots::Account;
+use basic_agent_config::Config;
+use basic_agent_mirror::inspect::account::Account;
+use basic_database_types::DatabaseUrl;
 use basic_os::paths::{self, Intent};
 use jiff::Timestamp;
+use toml_edit::DocumentMut;
 
 use crate::error::{Error, Result, about, refuse};
 use crate::loader::Loader;
 use crate::node::{NewNode, quoted};
 use crate::plan::{Client, Plan, Request};
+use crate::public::proxy_mode::Moved;
 use crate::steps::{SetAside, Step, Task};
 use crate::takeover::Takeover;
 use crate::{Operator, block_on};
@@ -35,9 +39,37 @@ pub(crate) fn check(request: &Request, plan: &Plan, node: &NewNode) -> Result<()
         return Err(refuse(what, "give --service"));
     }
     check_host(node, plan)?;
+    let lost = recovery.choices.document();
+    let lost = lost.map_err(|error| Error::Failed(error.to_string()))?;
+    check_passwords(&lost, &node.settings)?;
     check_purpose(recovery, request, plan, node)?;
     if keeps_place(recovery, node) {
         block_on(recovery.require_silence())??;
+    }
+    Ok(())
+}
+
+/// Refuses flags that take an administrator's password away. The new server would admit every local user.
+fn check_passwords(lost: &DocumentMut, settings: &Config) -> Result<()> {
+    let further = settings.databases.iter().map(|(name, own)| {
+        let table = lost.get("databases").and_then(|all| all.get(name));
+        (table, own)
+    });
+    let has_password =
+        |url: &DatabaseUrl| (url.password.as_ref()).is_some_and(|text| !text.is_empty());
+    for (table, own) in further.chain([(lost.get("database"), &settings.database)]) {
+        let text = |key: &str| table?.get(key)?.as_str();
+        let former = text("url").and_then(|url| DatabaseUrl::parse_location(url).ok());
+        let was_closed =
+            text("password_file").is_some() || former.as_ref().is_some_and(has_password);
+        let is_closed =
+            own.password_file.is_some() || own.connection_url().as_ref().is_some_and(has_password);
+        if own.server.is_some() && was_closed && !is_closed {
+            return Err(refuse(
+                "the administrator of a recovered database server would have no password, although it had one",
+                "give the password too, in the URL or with password_file",
+            ));
+        }
     }
     Ok(())
 }
@@ -298,9 +330,11 @@ pub(crate) fn run(
     });
     loaded?.map_err(|error| Error::Failed(format!("the restore has failed: {error}")))?;
     loader.stop(output)?;
+    if let Some(moved) = Moved::of(recovery)? {
+        moved.convert_renewals(&node.settings)?;
+    }
     if recovery.purpose == Purpose::Rehearsal {
-        let credentials =
-            basic_agent_inspect::site::renewal::replicated_credentials(&node.settings);
+        let credentials = basic_agent_site::renewal::replicated_credentials(&node.settings);
         for file in credentials.map_err(about(data_dir))? {
             // Deleting many of a directory's files would count as a wipe.
             paths::write(&file, "", 0o600).map_err(about(&file))?;
@@ -336,4 +370,22 @@ fn set_aside(directory: &Path, time: &str) -> Result<SetAside> {
         directory,
         saved,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recovery_keeps_the_administrators_password() {
+        let text = |login: &str| {
+            format!("[database]\nurl = 'postgres://{login}@127.0.0.1/app'\ndata_dir = '/srv/db'")
+        };
+        let passes = |lost: &str, given: &str| {
+            let node = NewNode::of_text("".into(), &text(given)).unwrap();
+            check_passwords(&text(lost).parse().unwrap(), &node.settings).is_ok()
+        };
+        assert!(passes("agent:secret", "agent:other") && passes("agent", "agent"));
+        assert!(!passes("agent:secret", "agent"));
+    }
 }

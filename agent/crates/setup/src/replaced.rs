@@ -4,9 +4,9 @@ use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, absolute};
 
+use basic_agent_cluster::generation::Replacement;
+use basic_agent_cluster::stores::adoption::REPLACED_FILE_NAME;
 use basic_agent_config::{Loaded, REPLACED_LABEL};
-use basic_agent_control::generation::Replacement;
-use basic_agent_wiring::adoption::REPLACED_FILE_NAME;
 use basic_os::atomic::replace;
 use basic_os::{paths, saved};
 use basic_sync::storage::RedbStorage;

@@ -12,9 +12,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use basic_agent_config::Config;
-use basic_agent_host::process::Process;
-use basic_agent_inspect::roots::Account;
+use basic_agent_mirror::inspect::account::Account;
 use basic_os::atomic::{directory_of, replace, sync_parent};
+use basic_os::host::process::Process;
 use basic_os::paths::{self, Directory, Intent};
 use basic_os::process::User;
 use basic_os::program::Program;
@@ -241,7 +241,7 @@ fn files_to_move(settings: &Config) -> Vec<PathBuf> {
         .filter_map(|it| it.canonicalize().ok());
     let mut files = Vec::from_iter(sqlite_files(settings));
     for directory in directories {
-        files.extend(basic_agent_inspect::volumes::files_in(
+        files.extend(basic_agent_mirror::inspect::volumes::files_in(
             &directory,
             &|path| is_ignored(settings, path),
         ));

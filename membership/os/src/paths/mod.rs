@@ -220,7 +220,8 @@ impl Place {
         if !self.is_magic {
             flags |= OFlags::NOFOLLOW;
             // Another account must not hold up a reader with a FIFO. Regular files ignore the flag.
-            let is_own_pipe = |it: Metadata| it.file_type().is_fifo() && it.uid() == 0;
+            let is_own_pipe =
+                |metadata: Metadata| metadata.file_type().is_fifo() && metadata.uid() == 0;
             let only_reads = !flags.intersects(OFlags::WRONLY | OFlags::RDWR | OFlags::DIRECTORY);
             if only_reads && !self.metadata().is_ok_and(is_own_pipe) {
                 flags |= OFlags::NONBLOCK;

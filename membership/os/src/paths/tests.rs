@@ -173,7 +173,7 @@ fn a_link_that_comes_and_goes_is_never_followed() {
         }
         is_done.store(true, Relaxed);
     });
-    assert!(contents.iter().all(|it| it == "home/data/marker"));
+    assert!(contents.iter().all(|content| content == "home/data/marker"));
     assert!(!host.at("closed/new").exists());
 }
 
@@ -233,10 +233,10 @@ fn paths_mean_what_they_mean_to_the_kernel() {
     ];
     let others = ["/", "/..", ".", "src/../Cargo.toml", ""].map(PathBuf::from);
     for path in names.map(at).into_iter().chain(others) {
-        let ours = canonicalize(&path, Intent::Look).map_err(|it| it.kind());
+        let ours = canonicalize(&path, Intent::Look).map_err(|error| error.kind());
         assert_eq!(
             ours,
-            path.canonicalize().map_err(|it| it.kind()),
+            path.canonicalize().map_err(|error| error.kind()),
             "{path:?}"
         );
     }

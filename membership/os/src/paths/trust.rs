@@ -39,7 +39,9 @@ pub(super) fn require(link: &Link, place: &Place, intent: Intent) -> io::Result<
         found => Some(found?),
     };
     let is_roots = target.as_ref().unwrap_or(&ancestors[0].metadata).uid() == 0;
-    let could_rename = ancestors.iter().any(|it| it.metadata.uid() == link.user);
+    let could_rename = ancestors
+        .iter()
+        .any(|ancestor| ancestor.metadata.uid() == link.user);
     let is_permitted = || {
         ancestors.iter().all(Ancestor::can_enter)
             && (could_rename && !(link.is_last && is_roots)
@@ -74,7 +76,7 @@ pub(super) fn refusal(link: &Link, target: &Path) -> io::Error {
 fn sole_owner(place: &Place) -> Option<Credentials> {
     let directory = place.parent.metadata().ok()?;
     let user = directory.uid();
-    let is_own = |it: &Metadata| it.uid() == user && it.mode() & 0o600 == 0o600;
+    let is_own = |metadata: &Metadata| metadata.uid() == user && metadata.mode() & 0o600 == 0o600;
     let is_sole = is_own(&directory) && place.metadata().ok().is_none_or(|file| is_own(&file));
     if !is_guarded() || user == 0 || !is_sole {
         return None;

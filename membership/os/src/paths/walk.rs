@@ -174,7 +174,8 @@ fn names(path: &Path) -> impl Iterator<Item = OsString> {
 
 #[cfg(target_os = "linux")]
 fn is_in_proc(directory: &Directory) -> bool {
-    rustix::fs::fstatfs(directory).is_ok_and(|it| it.f_type == rustix::fs::PROC_SUPER_MAGIC)
+    rustix::fs::fstatfs(directory)
+        .is_ok_and(|file_system| file_system.f_type == rustix::fs::PROC_SUPER_MAGIC)
 }
 
 #[cfg(not(target_os = "linux"))]

@@ -20,8 +20,10 @@ pub(super) fn kill_command(words: &[String]) -> Option<Vec<String>> {
         matches!(name.trim_end_matches("-compose"), "docker" | "podman")
     };
     let client = words.iter().position(is_client)?;
-    let verb = client + (words[client..].iter()).position(|it| it == "up" || it == "run")?;
-    let is_compose = words[client..verb].iter().any(|it| it.ends_with("compose"));
+    let verb = client + (words[client..].iter()).position(|word| word == "up" || word == "run")?;
+    let is_compose = words[client..verb]
+        .iter()
+        .any(|word| word.ends_with("compose"));
     let mut rest = words[verb + 1..].iter();
     let mut command = [&words[..verb], &["kill".to_owned()]].concat();
     match (is_compose, words[verb].as_str()) {
@@ -35,7 +37,7 @@ pub(super) fn kill_command(words: &[String]) -> Option<Vec<String>> {
             }
         }
         (false, "run") => {
-            let option = rest.find(|it| *it == "--name" || it.starts_with("--name="))?;
+            let option = rest.find(|word| *word == "--name" || word.starts_with("--name="))?;
             let name = option.strip_prefix("--name=");
             command.push(name.or(rest.next().map(String::as_str))?.to_owned());
         }

@@ -84,7 +84,7 @@ pub fn execute(
     let error = exec(path.as_ref());
     // The app's `PATH` may have only its own programs, and the command may begin with `sh`.
     let mut candidates = env::split_paths(&own_search).map(|directory| directory.join(path));
-    match candidates.find(|it| !path.contains('/') && it.is_file()) {
+    match candidates.find(|candidate| !path.contains('/') && candidate.is_file()) {
         Some(found) if error.kind() == io::ErrorKind::NotFound => exec(&found),
         _ => error,
     }

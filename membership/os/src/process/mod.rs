@@ -133,7 +133,7 @@ impl Process {
             .args(
                 engine
                     .iter()
-                    .flat_map(|it| ["--engine".as_ref(), it.as_os_str()]),
+                    .flat_map(|engine| ["--engine".as_ref(), engine.as_os_str()]),
             )
             .arg("--")
             .inherit(|name| name != "NOTIFY_SOCKET" && !is_setting(name));

@@ -78,7 +78,9 @@ impl Program {
 
     /// Adds arguments.
     pub fn args(&mut self, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> &mut Self {
-        let arguments = arguments.into_iter().map(|it| it.as_ref().to_owned());
+        let arguments = arguments
+            .into_iter()
+            .map(|argument| argument.as_ref().to_owned());
         self.arguments.extend(arguments);
         self
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use tokio::time::{sleep, timeout};
 
 use super::{Cluster, TIMEOUT, until, write};
-use crate::{Added, Kept, Outcome, OwnFiles, list_copy};
+use crate::{Added, FeedCursor, Kept, Outcome, OwnFiles, list_copy};
 
 /// Node 0 is the writer, and node 1 has an outdated copy with later times. Neither runs.
 async fn outdated() -> Cluster {
@@ -75,6 +75,24 @@ async fn the_writers_files_win_and_the_others_are_set_aside_also_after_a_crash()
     assert!(cluster.kept(Kept::Conflicts).is_empty());
     assert_eq!(cluster.upload(1, "new", "").await, Outcome::Replicated);
     assert!(cluster.is_equal());
+}
+
+#[tokio::test]
+async fn a_standby_is_backed_up_only_once_it_has_the_writers_files() {
+    let mut cluster = outdated().await;
+    let added = begin(&mut cluster, 1, OwnFiles::None).await;
+    let standby = cluster.node(1);
+    let stream = || standby.write_versions(&mut FeedCursor::default(), Vec::new(), |_, _| Ok(()));
+    assert!(standby.archive().is_err());
+    assert!(stream().is_err());
+    let writer = begin(&mut cluster, 0, OwnFiles::All).await;
+    writer.keep_all().await.unwrap();
+    adopt(&added).await;
+    stream().unwrap();
+    let target = Cluster::start(1).await;
+    let archive = standby.archive().unwrap();
+    target.node(0).restore(archive, false).unwrap();
+    assert_eq!(target.listing(0).unwrap(), cluster.listing(0).unwrap());
 }
 
 #[tokio::test]

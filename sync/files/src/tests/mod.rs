@@ -1,8 +1,10 @@
 //! Whole nodes on real directories, connected in memory.
 
+mod acls;
 mod additions;
 mod chunks;
 mod losses;
+mod open_files;
 mod random;
 mod scenarios;
 mod writers;

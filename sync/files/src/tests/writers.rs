@@ -13,7 +13,6 @@ use rustix::fs::{FlockOperation, flock};
 use tokio::time::timeout;
 
 use super::{Cluster, TIMEOUT};
-use crate::unclosed::OPEN_COPY_MAX;
 use crate::{Kept, Outcome, SqliteAccess};
 
 fn open(path: &Path) -> File {
@@ -62,14 +61,13 @@ async fn one_writers_close_does_not_publish_the_next_ones_truncation() {
     let (earlier, mut later) = (open(&path), open(&path));
     flock(&later, FlockOperation::LockExclusive).unwrap();
     later.set_len(0).unwrap();
-    let outcome = cluster.request(0, move |_| earlier.sync_all()).await;
-    assert_eq!(
-        (outcome, &*cluster.read(1, "session").unwrap()),
-        (Outcome::Pending, "first")
-    );
-    cluster
-        .request(0, move |_| later.write_all(b"second"))
-        .await;
+    let mut held = Box::pin(cluster.request(0, move |_| earlier.sync_all()));
+    // The response outlasts the wait for a rewrite, after which any other open file is copied as it is.
+    assert!(timeout(Duration::from_secs(2), &mut held).await.is_err());
+    assert_eq!(cluster.read(1, "session").unwrap(), "first");
+    later.write_all(b"second").unwrap();
+    drop(later);
+    assert_eq!(held.await, Outcome::Replicated);
     assert_eq!(cluster.read(1, "session").unwrap(), "second");
 }
 
@@ -126,23 +124,6 @@ async fn a_log_that_never_pauses_holds_no_response_for_later_lines() {
     }
     is_done.store(true, Relaxed);
     logging.join().unwrap();
-}
-
-#[tokio::test]
-async fn a_log_that_is_large_or_open_on_both_nodes_neither_delays_nor_fails_a_response() {
-    let cluster = Cluster::start(2).await;
-    let create = |node, name| File::create(cluster.root(node).join(name)).unwrap();
-    let (mut large, mut shared, mut theirs) =
-        (create(0, "large"), create(0, "log"), create(1, "log"));
-    large.set_len(OPEN_COPY_MAX + 1).unwrap();
-    theirs.write_all(b"theirs").unwrap();
-    for log in [&mut large, &mut shared] {
-        for _ in 0..2 {
-            let outcome = cluster.request(0, |_| log.write_all(b"line"));
-            assert_eq!(outcome.await, Outcome::Pending);
-        }
-    }
-    assert_eq!(cluster.read(1, "large"), None);
 }
 
 #[tokio::test]
@@ -219,6 +200,7 @@ async fn a_file_that_stays_open_on_a_peer_fails_no_later_request() {
     };
     assert!(cluster.request(0, both).await < Outcome::Isolated);
     assert_eq!(cluster.read(1, "upload").unwrap(), "picture");
+    assert_eq!(cluster.kept(Kept::Conflicts), ["third".to_owned()].into());
 }
 
 /// Page replication that cannot open any database.

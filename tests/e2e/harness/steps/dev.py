@@ -22,6 +22,9 @@ def try_dev(directory, agent, server=SERVER, user="ann"):
             account(proxy, "login", user).expect(200)
         users = request(port + 22, "/api/v1/users").expect(200).text
         assert "WARN" not in dev.log.read_text()
+        # The writer's agent sees the other nodes' files among its app's.
+        wait(lambda: request(port + 1, "/v1/inspection").json()["at"] is not None)
+        assert "state-not-replicated" not in request(port + 1, "/v1/findings").expect(200).text
         # The generated configuration file has the ports that --base-port chose.
         run("env", "-C", directory, *agent, "doctor", "--config=basic-agent-dev/agent.toml")
         dev.kill(signal.SIGINT)

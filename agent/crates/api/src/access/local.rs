@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use basic_agent_api_types::access::{AccessPolicy, AccessPolicyOutcome};
+use basic_agent_cluster::records::{RecordError, Records, Table};
+use basic_agent_cluster::rpc::Rpc;
 use basic_agent_config::{Auth, CLOSED_FILE_NAME, Loaded, STATUS_TOKEN_FILE_NAME};
-use basic_agent_control::records::{RecordError, Records, Table};
-use basic_agent_control::rpc::Rpc;
+use basic_agent_types::access::{AccessPolicy, AccessPolicyOutcome};
 use basic_os::atomic;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};

@@ -15,12 +15,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, Method, Request, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use basic_agent_api_types::access::{Role, TENANT_HEADER, Tenant};
-use basic_agent_api_types::finding::Finding;
+use basic_agent_cluster::access::{Tenants, Token, Tokens};
+use basic_agent_cluster::instrumentation::{Encoder, Monitored};
+use basic_agent_cluster::operations::AuditLog;
 use basic_agent_config::Auth;
-use basic_agent_control::access::{Tenants, Token, Tokens};
-use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_agent_control::operations::AuditLog;
+use basic_agent_types::access::{Role, TENANT_HEADER, Tenant};
+use basic_agent_types::finding::Finding;
 use basic_membership::{AnnouncedState, Cluster};
 use futures_util::{StreamExt as _, stream};
 
@@ -120,12 +120,19 @@ impl Access {
             return Err(over_limit("rate-limited", "requests per second"));
         }
         request.extensions_mut().insert(caller);
+        let own_id = self.cluster.identity().id.as_str();
+        let changes_records =
+            !reads && policy::changes_records(request.method(), request.uri().path(), own_id);
         // A long poll ends with its token. A write that has begun is allowed to finish.
         let response = tokio::select! {
             biased;
             response = route(request) => response,
             () = self.invalidated(token.as_deref().filter(|_| reads)) => self.invalid_token().into_response(),
         };
+        if changes_records && response.status().is_success() {
+            // Other requests must not carry the memory of this wait.
+            Box::pin(self.replicas.confirm_records()).await?;
+        }
         if response.body().size_hint().exact().is_some() {
             return Ok(response);
         }

@@ -2,7 +2,7 @@
 //!
 //! Paths are compared as sent, without decoding, exactly as the router compares them.
 
-use basic_agent_api_types::access::Role::{self, Admin, Read, Write};
+use basic_agent_types::access::Role::{self, Admin, Read, Write};
 use hyper::Method;
 use serde_json::{Value, json};
 
@@ -118,6 +118,39 @@ pub(super) fn class(method: &Method, path: &str) -> Class {
     }
 }
 
+/// Whether a request that is no read changes the records that an operator relies on, so that its response waits for a
+/// second node. Documents and sync tasks have `acks` instead, and the writer's record has its vote.
+pub(super) fn changes_records(method: &Method, path: &str, own_id: &str) -> bool {
+    let Some(rest) = path.strip_prefix("/v1/") else {
+        return false;
+    };
+    let mut segments = rest.split('/');
+    let segments: [_; 4] = std::array::from_fn(|_| segments.next().unwrap_or_default());
+    match segments {
+        ["config", _, _, "diff"] | ["links", _, "verify", _] => false,
+        ["sync", "targets", _, "test" | "verify"] => false,
+        // A node that leaves flushes its writes while it stops.
+        ["members", id, "", _] if id == own_id && method == Method::DELETE => false,
+        [
+            "access" | "tenants" | "keys" | "links" | "link-invitations",
+            ..,
+        ]
+        | [
+            "members" | "proxy" | "migration" | "certificates" | "config",
+            ..,
+        ]
+        | ["alerts", "silences", ..]
+        | ["writer", "pause", ..]
+        | ["restore", "config", ..]
+        | [
+            "sync",
+            "targets" | "dead-letters:retry" | "dead-letters:drop",
+            ..,
+        ] => true,
+        _ => false,
+    }
+}
+
 /// Whether the route handles documents but cannot be confined to a tenant, so that selecting one would mislead.
 pub(super) fn rejects_tenant(path: &str) -> bool {
     matches!(path, "/v1/backup" | "/v1/sync/tasks") || path.starts_with("/v1/restore")
@@ -154,5 +187,39 @@ fn fits(pattern: &str, path: &str) -> bool {
             .strip_prefix(parent)
             .is_some_and(|last| !last.contains('/')),
         None => pattern == path,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_change_of_an_operators_records_waits_for_a_second_node() {
+        let waits = |request: &str| {
+            let (method, path) = request.split_once(' ').unwrap();
+            changes_records(&method.parse().unwrap(), &format!("/v1/{path}"), "n1")
+        };
+        for request in [
+            "POST access/tokens",
+            "PUT tenants/shop",
+            "POST link-invitations",
+            "DELETE links/verify",
+            "PUT config/web/diff",
+            "POST members/n1/drain",
+            "DELETE members/n2",
+        ] {
+            assert!(waits(request), "{request}");
+        }
+        for request in [
+            "PUT data/users/1",
+            "POST sync/tasks",
+            "POST config/web/site.conf/diff",
+            "POST links/dr/verify",
+            "PUT writer",
+            "DELETE members/n1",
+        ] {
+            assert!(!waits(request), "{request}");
+        }
     }
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::access::{
+use basic_agent_cluster::access::{QuotaError, TokenError};
+use basic_agent_types::Attribution;
+use basic_agent_types::access::{
     AccessIdentity, AccessPolicy, AccessPolicyOutcome, AccessToken, AccessTokens, NewAccessPolicy,
     NewToken, Role, Tenant, TenantLimits, TenantList, TenantStatus,
 };
-use basic_agent_control::access::{QuotaError, TokenError};
 use tokio::time::Instant;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;

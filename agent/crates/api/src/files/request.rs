@@ -4,9 +4,9 @@ use axum::body::Body;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
-use basic_agent_api_types::access::Role;
-use basic_agent_api_types::files::{Audience, FILE_MAX, FileFormat, FileId, InvalidFileId};
-use basic_agent_rollout::files::{Draft, Precondition};
+use basic_agent_release::files::{Draft, Precondition};
+use basic_agent_types::access::Role;
+use basic_agent_types::files::{Audience, FILE_MAX, FileFormat, FileId, InvalidFileId};
 use serde::Deserialize;
 use utoipa::IntoParams;
 

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use basic_agent_control::owner::score;
+use basic_agent_cluster::owner::score;
 use basic_membership::{MemberState, NodeId};
 
 /// How many members grant reservations. It bounds the cost of a conditional write in a large cluster.

@@ -1,6 +1,7 @@
 //! What the data routes need from the other nodes' replicas.
 //!
 //! - A write is acknowledged once a second node has it on disk, unless this node is the cluster's only member.
+//! - So is an operator's change of the agents' records, while a second node is connected.
 //! - A conditional write first reserves its documents (`reservation`), so that two nodes never both succeed.
 //! - A request with `Basic-Read: latest` first waits for the writes that the other nodes have.
 //!
@@ -14,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use basic_agent_cluster::rpc::Rpc;
 use basic_agent_config::Config;
-use basic_agent_control::rpc::Rpc;
-use basic_membership::{Cluster, NodeId};
+use basic_membership::{Cluster, MemberState, NodeId};
 use basic_os::backoff::Backoff;
 use basic_sync::model::{Dot, Frontier};
 use basic_sync::net::Handle;
@@ -27,6 +28,7 @@ use tracing::debug;
 
 use self::reservation::Locks;
 use self::wire::Writes;
+use crate::extract::WAIT_DEFAULT;
 use crate::problem::Problem;
 
 /// How long a node may take to respond when the request can do without that node.
@@ -41,6 +43,9 @@ const POLL_MAX: Duration = Duration::from_millis(50);
 
 const NEXT: &str = "retry, or use another node; `basic-agent status` shows which nodes are down, and \
                     `basic-agent remove NODE` removes one that will not return";
+
+const CHECK_CHANGE: &str = "the change is in force on this node, and `basic-agent status` shows why the others lack \
+                            it; a new token or invitation cannot be shown again, so remove it and create another";
 
 /// The replicas of the cluster's documents, as this node sees them. Clones share the reservations.
 #[derive(Clone, Debug)]
@@ -101,7 +106,7 @@ impl Replicas {
     }
 
     /// Whether a peer is connected that can store a second copy.
-    pub(crate) fn is_connected(&self) -> bool {
+    fn is_connected(&self) -> bool {
         let status = self.replica.status();
         status.borrow().peers.iter().any(|peer| peer.linked)
     }
@@ -150,6 +155,27 @@ impl Replicas {
         };
         let copied = timeout_at(deadline, copying).await;
         copied.map_err(|_| unconfirmed())
+    }
+
+    /// Holds the response to an operator's change until a second node has it. A node that reaches no other accepts the
+    /// change alone, because an outage is when operators need to drain nodes and to roll files back.
+    pub(crate) async fn confirm_records(&self) -> Result<(), Problem> {
+        if !self.is_connected() {
+            return Ok(());
+        }
+        // The connection to a failed node stays open for a while.
+        let is_expected = self.cluster.members().iter().any(|member| {
+            !member.is_self && members::belongs(member.state) && member.state != MemberState::Failed
+        });
+        let limit = if is_expected {
+            WAIT_DEFAULT
+        } else {
+            SPARE_TIMEOUT
+        };
+        match self.until_copied(Instant::now() + limit).await {
+            Err(problem) if is_expected => Err(problem.with_next(CHECK_CHANGE)),
+            _ => Ok(()),
+        }
     }
 
     /// Waits until this node has every write that the reachable nodes have now.

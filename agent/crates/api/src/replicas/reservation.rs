@@ -14,8 +14,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_peer::{Incoming, PeerStream};
 use basic_membership::{Member, NodeId};
+use basic_peer::{Incoming, PeerStream};
 use basic_sync::model::{Collection, Frontier, Key};
 use basic_sync::net::ReadError;
 use basic_sync::protocol::WriteReceipt;

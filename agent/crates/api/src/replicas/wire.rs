@@ -11,8 +11,8 @@
 
 use std::io;
 
-use basic_agent_peer::PeerStream;
-use basic_agent_peer::framing::{read_frame, write_frame};
+use basic_peer::PeerStream;
+use basic_peer::framing::{read_frame, write_frame};
 use basic_sync::model::{Dot, Epoch, Frontier, Origin, ReplicaId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! The chains of a continuous backup in the storage.
 
-use basic_agent_api_types::autopilot::RestorableSpan;
+use basic_agent_types::autopilot::RestorableSpan;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
 

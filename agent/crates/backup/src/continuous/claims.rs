@@ -1,6 +1,6 @@
 //! What the writer of one log has published about it, so that every node knows it without asking the storage.
 
-use basic_agent_control::records::{Changes, RecordError, Records, Table};
+use basic_agent_cluster::records::{Changes, RecordError, Records, Table};
 use jiff::Timestamp;
 use tracing::warn;
 

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, SeekFrom, Write};
 use std::path::Path;
 
+use basic_database::LogCursor;
 use basic_directories::{StreamPart, plan_expansion};
-use basic_primary::LogCursor;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
 
@@ -24,7 +24,7 @@ const CHUNKS_IN_FLIGHT: usize = 32;
 pub struct Fetched<W = File> {
     /// The download has all that was acknowledged before this moment, and nothing from after the one asked for.
     pub moment: Timestamp,
-    /// The input of [`basic_primary::Replay`].
+    /// The input of [`basic_database::Replay`].
     pub database: W,
     /// Where that ends.
     pub end: LogCursor,
@@ -51,26 +51,6 @@ impl Run {
 }
 
 impl Storage {
-    /// Writes the database's stream to `database`, and stores that of the files in the directory `scratch`. `progress`
-    /// gets their bytes so far.
-    ///
-    /// # Errors
-    /// If that time cannot be restored, the storage fails, or an object is missing or corrupt.
-    pub async fn fetch_to<W: Write>(
-        &self,
-        time: Timestamp,
-        database: W,
-        scratch: &Path,
-        progress: impl FnMut(u64),
-    ) -> Result<Fetched<W>> {
-        let run = self.run_to(time).await?;
-        let mut fetched = self.fetch_run(&run, database, scratch, progress).await?;
-        if let Some(stream) = fetched.files.take() {
-            fetched.files = Some(self.expand_files(stream, scratch).await?);
-        }
-        Ok(fetched)
-    }
-
     /// The run from a base copy up to `time`.
     pub(crate) async fn run_to(&self, time: Timestamp) -> Result<Run> {
         let chains = self.chains().await?;

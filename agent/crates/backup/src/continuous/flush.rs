@@ -30,7 +30,7 @@ impl Occasion {
     /// How long the storage may delay the stop or the handover.
     pub fn limit(self) -> Duration {
         match self {
-            Self::Handover => Duration::from_secs(10),
+            Self::Handover => basic_agent_cluster::backups::HANDOVER_FLUSH_MAX,
             Self::End => Duration::from_secs(30),
         }
     }

@@ -43,13 +43,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::autopilot::RestorableSpan;
-use basic_agent_api_types::finding::{Finding, Kind};
+use basic_agent_cluster::records::Records;
 use basic_agent_config::{Config, Loaded};
-use basic_agent_control::records::Records;
+use basic_agent_types::autopilot::RestorableSpan;
+use basic_agent_types::finding::{Finding, Kind};
+use basic_database::Primary;
 use basic_directories::Directories;
-use basic_primary::Primary;
-use basic_primary::redis::Redis;
+use basic_redis::Redis;
 use jiff::Timestamp;
 use tokio::sync::watch;
 
@@ -96,7 +96,7 @@ pub struct Continuous {
     settings: Option<watch::Receiver<Loaded>>,
     /// `None` for a further database.
     shared_files: Option<SharedFiles>,
-    mirror: Option<Arc<dyn crate::mirror::Keeper>>,
+    mirror: Option<Arc<dyn basic_agent_cluster::backups::archive::Keeper>>,
     started: Instant,
     /// A random id of this object. With `started`, it orders the marks of two chains that overlap.
     run: u64,

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::fmt;
 
-use basic_agent_api_types::autopilot::RestorableSpan;
+use basic_agent_types::autopilot::RestorableSpan;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use basic_agent_http::retry::RetryPolicy;
+use basic_agent_cluster::outbound::retry::RetryPolicy;
 use basic_os::pace;
 use futures_util::future::join_all;
 use tokio::sync::watch;

@@ -150,10 +150,11 @@ impl PlannedDatabase {
     }
 
     /// `data_dir` is empty for a server that the agent does not run.
-    pub fn settings(&self) -> basic_primary::Config {
-        let url: basic_sql::DatabaseUrl = self.url.parse().expect("the agent has parsed it");
+    pub fn settings(&self) -> basic_database::Config {
+        let url: basic_database_types::DatabaseUrl =
+            self.url.parse().expect("the agent has parsed it");
         let url = url.with_password_file(self.password_file.clone());
-        let mut settings = basic_primary::Config::new("", Some(url), PathBuf::new());
+        let mut settings = basic_database::Config::new("", Some(url), PathBuf::new());
         if let Some(server) = &self.server {
             (settings.data_dir, settings.command) = server.clone();
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use basic_agent_api_types::safety::Drill;
+use basic_agent_types::safety::Drill;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

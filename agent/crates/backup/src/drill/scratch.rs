@@ -8,7 +8,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
-use basic_agent_control::os::resources::{DiskSpace, bytes};
+use basic_agent_cluster::os::resources::{DiskSpace, bytes};
 use basic_os::paths;
 use basic_os::process::{Process, own_binary};
 use rustix::fs::OFlags;

@@ -8,14 +8,14 @@ use std::io::{self, BufReader, Seek as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use basic_agent_cluster::console::Unwatched;
 use basic_agent_config::counted;
+use basic_database::{Checked, Launcher, Replay, check_dump, check_sqlite};
 use basic_directories::{ArchiveCheck, check_archive};
-use basic_primary::{Checked, Launcher, Replay, check_dump, check_sqlite};
 use basic_sync::backup::{Item, Scratch};
 use jiff::Timestamp;
 
 use super::{Outcome, Plan, PlannedDatabase};
-use crate::console::Unwatched;
 use crate::continuous::{Location, Storage};
 use crate::file::{Source, Survey, key};
 use crate::restore::{Failure, State};
@@ -199,7 +199,7 @@ impl Worker {
         }
         drop(files);
         if survey.redis {
-            let checked = basic_primary::redis::check_snapshot(&redis).await?;
+            let checked = basic_redis::check_snapshot(&redis).await?;
             self.checked.push(format!("Redis: {checked}"));
             fs::remove_file(redis)?;
         }
@@ -304,7 +304,7 @@ impl Worker {
             fs::rename(backup, &dump)?;
         } else {
             let file = File::create_new(&dump)?;
-            basic_sql::extract_dump(BufReader::new(File::open(backup)?), &file)?;
+            basic_rows::extract_dump(BufReader::new(File::open(backup)?), &file)?;
             let has_dump = file.metadata()?.len() > 0;
             if !is_sqlite || !has_dump {
                 let cause = if has_dump {

@@ -3,12 +3,13 @@
 use std::env::temp_dir;
 use std::path::{Path, PathBuf};
 
+use basic_agent_cluster::console::Console;
 use basic_agent_config::{OffsiteConfig, Printable, Sources, StorageUrl};
 use basic_sync::backup::BackupKey;
 
 use super::{ArchiveError, Source, Survey, key};
 use crate::storage::{self, Location, Parts, Storage, StoredFile};
-use crate::{Console, Error, generated_key, unusable};
+use crate::{Error, generated_key, unusable};
 
 /// A backup file, and its key.
 pub struct Located {

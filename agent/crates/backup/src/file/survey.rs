@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
-use basic_agent_api_types::restore::BackupNotes;
+use basic_agent_cluster::console::Console;
+use basic_agent_cluster::keys::data::DATA_KEYS;
 use basic_agent_config::Printable;
-use basic_agent_control::keys::data::DATA_KEYS;
-use basic_sql::{Omission, OmissionKind};
+use basic_agent_types::restore::BackupNotes;
+use basic_database_types::{Omission, OmissionKind};
 use basic_sync::backup::{Item, Manifest, Piece, Totals};
-
-use crate::Console;
 
 /// Maximum number of collections that are counted separately.
 const COLLECTIONS_MAX: usize = 1024;
@@ -85,10 +84,15 @@ impl Survey {
 
     /// Whether the backup lacks only what the settings or the engine exclude from every backup.
     pub fn is_complete(&self) -> bool {
-        let omissions = Omission::of_stored(self.notes.omissions.as_deref(), &self.notes.omitted);
+        self.missing().is_empty()
+    }
+
+    /// What the backup lacks besides that.
+    pub(crate) fn missing(&self) -> Vec<Omission> {
+        let notes = &self.notes;
+        let mut omissions = Omission::of_stored(notes.omissions.as_deref(), &notes.omitted);
+        omissions.retain(|omission| omission.kind != OmissionKind::Inherent);
         omissions
-            .iter()
-            .all(|omission| omission.kind == OmissionKind::Inherent)
     }
 
     /// Prints what the backup lacks.

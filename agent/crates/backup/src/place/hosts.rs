@@ -10,7 +10,7 @@ use std::future::ready;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use basic_agent_control::rpc::Rpc;
+use basic_agent_cluster::rpc::Rpc;
 
 use crate::CALL_TIMEOUT;
 use crate::storage::{Error, Result, Storage};

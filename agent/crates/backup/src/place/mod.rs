@@ -7,9 +7,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_api_types::finding::{Finding, Kind};
+use basic_agent_cluster::records::{Records, Table};
 use basic_agent_config::OffsiteConfig;
-use basic_agent_control::records::{Records, Table};
+use basic_agent_types::finding::{Finding, Kind};
 use basic_os::pace;
 use tokio::sync::watch;
 use tokio::time::Instant;

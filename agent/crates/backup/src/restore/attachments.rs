@@ -6,10 +6,11 @@ use std::io::{Read as _, Seek as _};
 use std::path::Path;
 use std::time::Instant;
 
-use basic_agent_api_types::restore::RedisRestored;
-use basic_agent_api_types::{Attribution, BACKUP_TYPE};
-use basic_agent_client::{Client, Target};
+use basic_agent_cluster::client::{Client, Target};
+use basic_agent_cluster::console::Console;
 use basic_agent_config::Printable;
+use basic_agent_types::restore::RedisRestored;
+use basic_agent_types::{Attribution, BACKUP_TYPE};
 use basic_directories::FilesRestored;
 use basic_sync::backup::{BackupError, BackupKey, Frame};
 use serde::de::DeserializeOwned;
@@ -17,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::file::{ArchiveError, Source};
-use crate::{Console, DATABASE_TIMEOUT, Error};
+use crate::{DATABASE_TIMEOUT, Error};
 
 const CHUNK_BYTES: u64 = 256 << 10;
 
@@ -38,9 +39,9 @@ pub(super) struct Uploads<'a> {
 /// What a restore did apart from the documents.
 #[derive(Debug, Default)]
 pub struct Report {
-    pub database: Option<basic_sql::Restored>,
+    pub database: Option<basic_database_types::Restored>,
     /// The further servers, by name.
-    pub databases: BTreeMap<String, basic_sql::Restored>,
+    pub databases: BTreeMap<String, basic_database_types::Restored>,
     pub files: Option<FilesRestored>,
     pub redis: Option<RedisRestored>,
     /// What was not restored, in words.
@@ -67,7 +68,7 @@ impl Attachments<'_> {
         name: &str,
         all: bool,
         delete_newer: bool,
-    ) -> Result<basic_sql::Restored, Error> {
+    ) -> Result<basic_database_types::Restored, Error> {
         let target = database_route(Some(name), "restore")
             .parameter("delete_newer", &delete_newer.to_string())
             .optional("all", all.then_some("true"));
@@ -78,7 +79,7 @@ impl Attachments<'_> {
         &self,
         all: bool,
         delete_newer: bool,
-    ) -> Result<basic_sql::Restored, Error> {
+    ) -> Result<basic_database_types::Restored, Error> {
         let target = Target::new("/v1/database/restore")
             .parameter("delete_newer", &delete_newer.to_string())
             .optional("all", all.then_some("true"));
@@ -128,7 +129,7 @@ impl Uploads<'_> {
         &self,
         name: Option<&str>,
         dump: File,
-    ) -> Result<basic_sql::Restored, Error> {
+    ) -> Result<basic_database_types::Restored, Error> {
         let target = database_route(name, "restore").parameter("delete_newer", "true");
         self.send_file(target, dump).await
     }
@@ -205,7 +206,7 @@ impl Report {
     /// Notes the result, and prints at once where the old database is, in case a later step fails.
     pub(super) fn note_database(
         &mut self,
-        mut restored: basic_sql::Restored,
+        mut restored: basic_database_types::Restored,
         output: &mut dyn Console,
     ) {
         self.note_outcome(&mut restored, output);
@@ -216,7 +217,7 @@ impl Report {
     pub(super) fn note_further(
         &mut self,
         name: &str,
-        mut restored: basic_sql::Restored,
+        mut restored: basic_database_types::Restored,
         output: &mut dyn Console,
     ) {
         let tables = restored.tables.len();
@@ -228,7 +229,11 @@ impl Report {
         self.databases.insert(name.to_owned(), restored);
     }
 
-    fn note_outcome(&mut self, restored: &mut basic_sql::Restored, output: &mut dyn Console) {
+    fn note_outcome(
+        &mut self,
+        restored: &mut basic_database_types::Restored,
+        output: &mut dyn Console,
+    ) {
         for path in restored.saved.iter().chain(&restored.also_saved) {
             saved(path, output);
         }

@@ -9,14 +9,15 @@ use std::io::BufWriter;
 use std::path::Path;
 use std::time::Instant;
 
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::deploy::DeploymentList;
-use basic_agent_api_types::restore::ServerRollback;
-use basic_agent_client::{Client, ClientError, Target};
+use basic_agent_cluster::client::{Client, ClientError, Target};
+use basic_agent_cluster::console::Console;
+use basic_agent_cluster::stores::primary;
 use basic_agent_config::Printable;
-use basic_agent_wiring::primary;
-use basic_primary::Replay;
-use basic_sql::Restored;
+use basic_agent_types::Attribution;
+use basic_agent_types::deploy::DeploymentList;
+use basic_agent_types::restore::ServerRollback;
+use basic_database::Replay;
+use basic_database_types::Restored;
 use jiff::Timestamp;
 
 use super::PointInTime;
@@ -26,7 +27,7 @@ use super::moment::no_space;
 use super::preflight::Receiver;
 use super::progress::Progress;
 use super::source::State;
-use crate::{Console, DATABASE_TIMEOUT, Error, unusable};
+use crate::{DATABASE_TIMEOUT, Error, unusable};
 
 /// The cluster that is to be rolled back.
 pub struct Cluster<'a> {
@@ -35,6 +36,8 @@ pub struct Cluster<'a> {
     pub whole_server: bool,
     /// Whether to go on although the cluster lacks a directory of the backup.
     pub force: bool,
+    /// Whether to go on although the backup lacks one of the further servers at that time.
+    pub accepts_missing_data: bool,
     /// By the name of a further server, or `None` for that of `[database]`.
     servers: BTreeMap<Option<String>, Server>,
     receiver: Receiver,
@@ -59,6 +62,7 @@ impl<'a> Cluster<'a> {
             other_databases: BTreeSet::new(),
             whole_server: false,
             force: false,
+            accepts_missing_data: false,
             servers: BTreeMap::new(),
             receiver: Receiver::read(client).await?,
             uploads: Uploads { words, client },
@@ -192,7 +196,7 @@ impl<'a> Cluster<'a> {
     async fn begin_replay(
         &mut self,
         name: Option<&str>,
-        server: basic_primary::Config,
+        server: basic_database::Config,
     ) -> Result<Replay, String> {
         let mut replay = Replay::beside(server).await.map_err(|it| it.message)?;
         let request = ServerRollback {

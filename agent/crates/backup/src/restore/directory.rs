@@ -5,12 +5,13 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use basic_agent_cluster::console::Console;
+use basic_agent_cluster::os::resources::{DiskSpace, bytes};
 use basic_agent_config::Printable;
-use basic_agent_control::os::resources::{DiskSpace, bytes};
 use basic_os::paths;
 
 use super::source::State;
-use crate::{Console, Error, unusable};
+use crate::{Error, unusable};
 
 const SCRIPT: &str = "database.sql";
 const SQLITE: &str = "database.sqlite";

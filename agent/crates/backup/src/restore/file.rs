@@ -11,8 +11,10 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use basic_agent_api_types::{Attribution, BACKUP_TYPE};
-use basic_agent_client::{Client, ClientError, Response, Target};
+use basic_agent_cluster::client::{Client, ClientError, Response, Target};
+use basic_agent_cluster::console::Console;
+use basic_agent_types::{Attribution, BACKUP_TYPE};
+use basic_database_types::Omission;
 use basic_sync::backup::Sealer;
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -22,8 +24,8 @@ use super::attachments::{Attachments, Report};
 use super::preflight::{Receiver, Unfit, check_collections};
 use super::progress::Progress;
 use super::rollback::{self, Done};
+use crate::Error;
 use crate::file::{ArchiveError, Located, Survey};
-use crate::{Console, Error};
 
 /// The timeout for sending one frame, and for the response after the last.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -60,6 +62,8 @@ pub struct FileRestore<'a> {
     pub file: &'a Located,
     pub mode: Mode,
     pub force: bool,
+    /// Whether to go on although the backup lacks a database, or anything that it has failed to read.
+    pub accepts_missing_data: bool,
     pub words: &'a Attribution,
     pub client: &'a Client,
 }
@@ -116,6 +120,7 @@ impl FileRestore<'_> {
             words: self.words,
             client: self.client,
         };
+        let unrestored = self.check_complete(&survey).await?;
         let mut report = Report::default();
         let mut progress = Progress::UNTRACKED;
         if self.mode == Mode::Unnamed {
@@ -124,6 +129,8 @@ impl FileRestore<'_> {
         if self.mode == Mode::All || survey.database || survey.directories || survey.redis {
             (report, progress) = self.restore_app(&survey, &attachments, output).await?;
         }
+        let describe = |what| format!("{what}: the backup does not have it");
+        report.omitted.extend(unrestored.iter().map(describe));
         let skipped = NEVER_RESTORED.iter().filter(|_| self.mode.overwrites());
         let skipped = skipped.chain(ONLY_MERGED.iter().filter(|_| as_new));
         let skipped = skipped.filter(|(name, _)| survey.collections.contains_key(*name));
@@ -150,6 +157,22 @@ impl FileRestore<'_> {
             report,
             documents,
         })
+    }
+
+    /// Refuses a backup that lacks data, unless the operator accepts that. Returns the cluster's databases that it lacks.
+    async fn check_complete(&self, survey: &Survey) -> Result<Vec<String>, Error> {
+        // A merge leaves the cluster's databases alone in any case, and a backup of some collections is not about them.
+        let unrestored = if self.mode == Mode::Merge || survey.manifest.collections.is_some() {
+            Vec::new()
+        } else {
+            Receiver::read(self.client).await?.databases_beyond(survey)
+        };
+        let mut missing = Omission::sentences(&survey.missing());
+        missing.extend_from_slice(&unrestored);
+        if !missing.is_empty() && !self.accepts_missing_data {
+            return Err(Unfit::lacking(missing.join("; ")).into());
+        }
+        Ok(unrestored)
     }
 
     /// Checks the cluster, and restores the database, Redis and the files.
@@ -256,14 +279,6 @@ impl FileRestore<'_> {
             let restored = attachments.further_database(index, name, all, deletes);
             report.note_further(name, restored.await?, output);
         }
-        // A database that stays as it is may no longer fit the others.
-        let lacking = receiver
-            .databases
-            .iter()
-            .filter(|name| overwrites && survey.database && !survey.notes.databases.contains(name));
-        report.omitted.extend(
-            lacking.map(|name| format!("the database {name}: the backup does not have it")),
-        );
         if survey.redis && !overwrites {
             let what = "the data in Redis, which is not merged; --as-new restores it";
             report.omitted.push(what.to_owned());

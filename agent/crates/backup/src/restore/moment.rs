@@ -6,18 +6,20 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use basic_agent_cluster::console::Console;
+use basic_agent_cluster::stores::primary;
 use basic_agent_config::{Config, Printable, Sources};
-use basic_agent_wiring::primary;
-use basic_primary::Replay;
+use basic_database::Replay;
 use jiff::Timestamp;
 
 use super::attachments::Report;
 use super::cluster::Cluster;
 use super::directory;
+use super::preflight::Unfit;
 use super::source::{Failure, State};
 use crate::continuous::{Location, Storage};
 use crate::file::url;
-use crate::{Console, Error, storage, unusable};
+use crate::{Error, storage, unusable};
 
 /// The moment to restore, and where its backup is.
 pub struct PointInTime {
@@ -114,6 +116,13 @@ impl PointInTime {
         let mut further = BTreeMap::new();
         let skipped = self.skipped_databases().await;
         let skipped = skipped.map_err(|error| explain(error.into(), &self.location))?;
+        let is_named = |name: &String| self.settings.databases.contains_key(name);
+        if let Target::Cluster(cluster) = &target
+            && !cluster.accepts_missing_data
+            && let Some(name) = skipped.keys().find(|name| is_named(name))
+        {
+            return Err(Unfit::lacking(format!("the database {name} at that time")).into());
+        }
         for (name, reason) in &skipped {
             let what = format!("the database {name}: {reason}");
             output.remark(&format!("not restored: {}", Printable::plain(&what)));
@@ -148,7 +157,6 @@ impl PointInTime {
                 Report::default()
             }
         };
-        let is_named = |name: &String| self.settings.databases.contains_key(name);
         report.has_skipped |= !skipped.keys().all(is_named);
         state
             .omitted

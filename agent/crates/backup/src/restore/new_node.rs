@@ -7,12 +7,13 @@ use std::io::{self, BufWriter};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use basic_agent_api_types::Attribution;
-use basic_agent_client::Client;
+use basic_agent_cluster::client::Client;
+use basic_agent_cluster::console::Console;
+use basic_agent_cluster::stores::primary;
 use basic_agent_config::{Config, HttpUrl, Printable};
-use basic_agent_wiring::primary;
+use basic_agent_types::Attribution;
+use basic_database::Replay;
 use basic_directories::ReplayedFiles;
-use basic_primary::Replay;
 
 use super::attachments::{Report, Uploads};
 use super::directory::require_space;
@@ -22,7 +23,7 @@ use super::{FileRestore, Mode, Recovery};
 use crate::continuous::Storage;
 use crate::file::{Located, key};
 use crate::storage::Parts;
-use crate::{Console, Error, unusable};
+use crate::{Error, unusable};
 
 /// The names of a [`Remainder`]'s files, each of which may be missing.
 pub(super) const DOCUMENTS: &str = "documents.backup";
@@ -237,6 +238,8 @@ async fn restore_file(
         file,
         mode: if all { Mode::All } else { Mode::Merge },
         force: all,
+        // The recovery has checked the backup, and printed what it lacks.
+        accepts_missing_data: true,
         words: &Attribution::default(),
         client,
     };

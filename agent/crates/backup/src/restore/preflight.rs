@@ -1,9 +1,11 @@
 //! Checks that a cluster can take a backup, before a restore changes anything.
 
-use basic_agent_api_types::data::Collections;
-use basic_agent_api_types::safety::Safety;
-use basic_agent_api_types::status::Status;
-use basic_agent_client::{Client, ClientError, Target};
+use basic_agent_cluster::client::{Client, ClientError, Target};
+use basic_agent_config::Printable;
+use basic_agent_types::data::Collections;
+use basic_agent_types::safety::Safety;
+use basic_agent_types::status::Status;
+use basic_database_types::Topology;
 use basic_directories::{DirectoryReport, DirectoryStatus};
 
 use crate::Error;
@@ -23,6 +25,14 @@ impl Unfit {
         Self {
             cause: format!("a restore without a mode would skip {what}"),
             next: "--as-new --delete-newer rolls the cluster back to the backup, --all fills a new cluster, and --merge keeps the cluster's data and skips that part",
+        }
+    }
+
+    /// The refusal of a backup that lacks a part of the app's data.
+    pub(super) fn lacking(what: impl std::fmt::Display) -> Self {
+        Self {
+            cause: format!("the backup lacks {}", Printable::plain(&what.to_string())),
+            next: "choose another backup, or restore the rest with --accept-missing-data",
         }
     }
 }
@@ -111,6 +121,13 @@ impl Receiver {
         }
     }
 
+    /// The databases of this node that the backup does not have. They stay as they are, and may no longer fit the rest.
+    pub(super) fn databases_beyond(&self, survey: &Survey) -> Vec<String> {
+        let report = self.status.database.as_ref();
+        let has_database = report.is_some_and(|report| report.mode != Topology::NotConfigured);
+        databases_beyond(survey, has_database, &self.databases, self.has_redis)
+    }
+
     /// Fails if the backup has a directory that this node lacks.
     pub(super) fn check_directories(&self, survey: &Survey) -> Result<(), Unfit> {
         self.require_directories(survey.notes.directories.iter())
@@ -171,5 +188,40 @@ pub(super) async fn check_collections(survey: &Survey, client: &Client) -> Resul
         ))
         .into()),
         None => Ok(()),
+    }
+}
+
+fn databases_beyond(
+    survey: &Survey,
+    has_database: bool,
+    further: &[String],
+    has_redis: bool,
+) -> Vec<String> {
+    let mut lacking = Vec::new();
+    lacking.extend((has_database && !survey.database).then(|| "the database".to_owned()));
+    let further = further
+        .iter()
+        .filter(|name| !survey.notes.databases.contains(name));
+    lacking.extend(further.map(|name| format!("the database {name}")));
+    lacking.extend((has_redis && !survey.redis).then(|| "the data in Redis".to_owned()));
+    lacking
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_lacks_each_database_that_only_the_cluster_has() {
+        let lacking = |survey: &Survey| databases_beyond(survey, true, &["queue".to_owned()], true);
+        let mut survey = Survey::default();
+        let all = ["the database", "the database queue", "the data in Redis"];
+        assert_eq!(lacking(&survey), all);
+        assert!(databases_beyond(&survey, false, &[], false).is_empty());
+        survey.database = true;
+        survey.redis = true;
+        assert_eq!(lacking(&survey), ["the database queue"]);
+        survey.notes.databases.push("queue".to_owned());
+        assert!(lacking(&survey).is_empty());
     }
 }

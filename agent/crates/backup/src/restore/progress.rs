@@ -1,8 +1,8 @@
 //! The command's side of [`crate::unfinished`].
 
-use basic_agent_api_types::restore::{RestoreBegun, RestoreProgress};
-use basic_agent_client::{Client, ClientError, Target};
-use basic_sql::Code;
+use basic_agent_cluster::client::{Client, ClientError, Target};
+use basic_agent_types::restore::{RestoreBegun, RestoreProgress};
+use basic_database_types::Code;
 
 use crate::Error;
 

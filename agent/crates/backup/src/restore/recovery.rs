@@ -6,11 +6,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use basic_agent_api_types::Attribution;
+use basic_agent_cluster::console::Console;
+use basic_agent_cluster::settings::choices::Choices;
 use basic_agent_config::{FlagValue, OffsiteConfig, SET, Sources};
-use basic_agent_wiring::choices::Choices;
+use basic_agent_types::Attribution;
+use basic_database_types::{Omission, OmissionKind};
 use basic_os::atomic::replace;
-use basic_sql::{Omission, OmissionKind};
 use basic_sync::backup::{Frame, Sealer};
 use jiff::Timestamp;
 use tempfile::TempDir;
@@ -23,7 +24,7 @@ use crate::continuous::{IDLE_INTERVAL, Location, Newest, Storage};
 use crate::file::{ArchiveError, Source, Survey, key, split_name, url};
 use crate::series::Series;
 use crate::storage::{self, Parts, time_of};
-use crate::{Console, Error, unusable};
+use crate::{Error, unusable};
 
 /// A running cluster stores its log within this time, even if it is idle.
 const SILENCE: Duration = IDLE_INTERVAL.saturating_add(Duration::from_secs(4));
@@ -249,7 +250,7 @@ impl Recovery {
     }
 
     /// Where the server's code and settings are. `None` if the cluster had no mirror.
-    pub fn mirror(&self) -> Result<Option<crate::mirror::Archive<'_>>, Error> {
+    pub fn mirror(&self) -> Result<Option<crate::mirror::StoredArchive<'_>>, Error> {
         // Versions from before the mirror was turned off are outdated.
         if parse(&self.choices)?
             .get("app")
@@ -262,7 +263,7 @@ impl Recovery {
             .mirror_node
             .as_deref()
             .map_or(Series::Writer, Series::Node);
-        Ok(Some(crate::mirror::Archive {
+        Ok(Some(crate::mirror::StoredArchive {
             storage: self.storage()?,
             series,
             until: self.mirror_time,

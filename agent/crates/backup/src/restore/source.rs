@@ -5,13 +5,14 @@ use std::io::{self, BufReader};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use basic_agent_cluster::console::Console;
 use basic_agent_config::Printable;
+use basic_database::Replay;
 use basic_directories::ReplayedFiles;
-use basic_primary::Replay;
 use jiff::Timestamp;
 
 use crate::continuous::Storage;
-use crate::{Console, Error, storage, unusable};
+use crate::{Error, storage, unusable};
 
 /// The data as it was. A server's database is in the server of `replay`, which still runs.
 pub(crate) struct State {
@@ -30,11 +31,11 @@ pub(crate) struct State {
 pub(crate) enum Failure {
     /// This host lacks the engine, or the space.
     #[error("{}; {}", .0.message, .0.next)]
-    Unfit(basic_sql::Error),
+    Unfit(basic_database_types::Error),
     #[error(transparent)]
     Storage(#[from] storage::Error),
     #[error("the log cannot be replayed: {0}")]
-    Replay(basic_sql::Error),
+    Replay(basic_database_types::Error),
 }
 
 impl State {
@@ -144,7 +145,7 @@ impl Failure {
             | Self::Storage(storage::Error::Storage(_) | storage::Error::File(..)) => false,
             Self::Storage(storage::Error::Local(it)) => it.kind() != io::ErrorKind::StorageFull,
             Self::Storage(_) => true,
-            Self::Replay(error) => error.code != basic_sql::Code::Full,
+            Self::Replay(error) => error.code != basic_database_types::Code::Full,
         }
     }
 }

@@ -11,14 +11,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use basic_agent_api_types::candidacy::ConditionKind;
-use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_api_types::safety::SiteState;
-use basic_agent_api_types::safety::{BackupState, Safety};
+use basic_agent_cluster::instrumentation::{Encoder, Monitored};
+use basic_agent_cluster::records::{RecordError, Records, Table};
+use basic_agent_cluster::writer::Writer;
 use basic_agent_config::WITNESS_LABEL;
-use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_agent_control::records::{RecordError, Records, Table};
-use basic_agent_wiring::writer::Writer;
+use basic_agent_types::candidacy::ConditionKind;
+use basic_agent_types::finding::{Finding, Kind};
+use basic_agent_types::safety::{BackupState, Safety, SiteState};
 use basic_membership::{AnnouncedState, Cluster, Member, MemberState};
 use basic_os::pace;
 use jiff::Timestamp;
@@ -138,7 +137,8 @@ impl SafetyMonitor {
         let report = &writer.status.report;
         safety.outage = redundancy::outage(&writer.status, &self.live());
         safety.candidates = self.writer.candidates(&writer.status);
-        let needs_writer = writer.app_on_writer || report.mode == basic_sql::Topology::Primary;
+        let needs_writer =
+            writer.app_on_writer || report.mode == basic_database_types::Topology::Primary;
         let only = report.writer.as_deref().filter(|_| writer.app_on_writer);
         let delay = only.and_then(|node| self.writer.delay(node));
         let is_waiting = writer.app_on_writer && (only.is_none() || delay.is_some());

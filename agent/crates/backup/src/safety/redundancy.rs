@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use basic_agent_api_types::database::DatabaseStatus;
-use basic_agent_api_types::safety::{Redundancy, Safety};
-use basic_sql::{Code, Error, State, Topology};
+use basic_agent_types::database::DatabaseStatus;
+use basic_agent_types::safety::{Redundancy, Safety};
+use basic_database_types::{Code, Error, State, Topology};
 
 /// The members whose heartbeats are current.
 pub(super) struct Live {

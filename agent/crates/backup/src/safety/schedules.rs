@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_api_types::safety::BackupState;
+use basic_agent_types::finding::{Finding, Kind};
+use basic_agent_types::safety::BackupState;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 

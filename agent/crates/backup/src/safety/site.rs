@@ -1,6 +1,6 @@
 //! Judges what the site's visitors get, from the conditions of the nodes that could serve them. No IO.
 
-use basic_agent_api_types::candidacy::{ConditionKind, NodeCandidacy};
+use basic_agent_types::candidacy::{ConditionKind, NodeCandidacy};
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Visitors {
@@ -55,8 +55,8 @@ pub(super) fn judge(nodes: &[NodeCandidacy], writer: Option<&str>) -> Visitors {
 
 #[cfg(test)]
 mod tests {
-    use basic_agent_api_types::candidacy::ConditionKind::*;
-    use basic_agent_api_types::candidacy::{Duty, NodeCondition};
+    use basic_agent_types::candidacy::ConditionKind::*;
+    use basic_agent_types::candidacy::{Duty, NodeCondition};
 
     use super::*;
 

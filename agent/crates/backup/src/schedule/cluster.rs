@@ -2,9 +2,9 @@
 
 use std::future::ready;
 
-use basic_agent_api_types::autopilot::{BackupReport, ClusterBackupList, NodeBackups};
-use basic_agent_api_types::series::UnreachableNode;
-use basic_agent_control::rpc::Rpc;
+use basic_agent_cluster::rpc::Rpc;
+use basic_agent_types::autopilot::{BackupReport, ClusterBackupList, NodeBackups};
+use basic_agent_types::series::UnreachableNode;
 
 use crate::CALL_TIMEOUT;
 use crate::schedule::Backups;

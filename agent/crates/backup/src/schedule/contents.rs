@@ -4,15 +4,15 @@ use std::fs::File;
 use std::io;
 use std::time::SystemTime;
 
-use basic_agent_api_types::millis;
-use basic_agent_api_types::restore::BackupNotes;
+use basic_agent_cluster::records::Records;
+use basic_agent_cluster::settings::choices;
+use basic_agent_cluster::stores::databases::Databases;
 use basic_agent_config::Loaded;
-use basic_agent_control::records::Records;
-use basic_agent_wiring::choices;
-use basic_agent_wiring::databases::Databases;
+use basic_agent_types::millis;
+use basic_agent_types::restore::BackupNotes;
+use basic_database_types::{Omission, OmissionKind};
 use basic_directories::Archive;
 use basic_directories::Gap;
-use basic_sql::{Omission, OmissionKind};
 use basic_sync::backup::{Backup, Frame, Reader};
 use tokio_util::bytes::Bytes;
 
@@ -23,11 +23,16 @@ const SETTINGS_BYTES_MAX: usize = 1 << 20;
 pub(crate) const REDIS: &str = "the data in Redis";
 
 /// The snapshot of Redis, or why there is none. `None` on a node without `[redis]`.
-pub(super) type Snapshot = Option<Result<File, basic_sql::Error>>;
+pub(super) type Snapshot = Option<Result<File, basic_database_types::Error>>;
 
 /// The dump of each further database, or why there is none.
 #[derive(Default)]
-pub struct FurtherDumps(Vec<(String, Result<basic_sql::Backup, basic_sql::Error>)>);
+pub struct FurtherDumps(
+    Vec<(
+        String,
+        Result<basic_rows::Backup, basic_database_types::Error>,
+    )>,
+);
 
 impl FurtherDumps {
     /// A server that is down does not keep the others from being backed up.
@@ -43,9 +48,9 @@ impl FurtherDumps {
 /// An unencrypted backup in progress: the databases, the files, Redis, the notes, and then the documents.
 pub struct Contents {
     documents: Backup,
-    database: Option<basic_sql::Backup>,
+    database: Option<basic_rows::Backup>,
     /// In the order of their names in the notes.
-    further: Vec<basic_sql::Backup>,
+    further: Vec<basic_rows::Backup>,
     files: Option<Archive>,
     redis: Option<File>,
     notes: BackupNotes,
@@ -57,7 +62,7 @@ impl Contents {
     /// A witness has neither the database nor the files, and its backup says so.
     pub fn new(
         documents: Backup,
-        database: Option<basic_sql::Backup>,
+        database: Option<basic_rows::Backup>,
         files: Option<Archive>,
         is_witness: bool,
     ) -> Self {
@@ -107,7 +112,7 @@ impl Contents {
 
     /// Names the app's state that no setting covers among the omissions.
     pub fn name_unreplicated(&mut self, records: &Records) {
-        let omissions = crate::unreplicated::omissions(records);
+        let omissions = basic_agent_cluster::backups::unreplicated::omissions(records);
         self.needs_notes |= !omissions.is_empty();
         self.omissions.extend(omissions);
     }

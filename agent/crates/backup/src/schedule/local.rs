@@ -11,12 +11,12 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
-use basic_agent_api_types::autopilot::{BackupFile, KeptBackup};
 use basic_agent_config::{BackupConfig, Config, read_backup_key};
+use basic_agent_types::autopilot::{BackupFile, KeptBackup};
+use basic_database_types::Omission;
 use basic_os::atomic::{draft, persist, replace};
 use basic_os::paths::{self, Intent};
-use basic_sql::Omission;
-use basic_sql::Position;
+use basic_rows::Position;
 use basic_sync::backup::Sealer;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -238,7 +238,7 @@ impl Local {
 
 /// Takes the backups beyond `keep` out of `names`, except the newest that has something which each of the others lacks.
 ///
-/// A bucket keeps every such backup. Here each one is a whole file, so that rule could fill the disk.
+/// A bucket keeps the last copy of everything. Here each one is a whole file, so that rule could fill the disk.
 fn expire(
     names: &mut Vec<String>,
     keep: usize,

@@ -12,17 +12,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use basic_agent_api_types::autopilot::{BackupFailure, BackupReport, BackupSchedule, KeptBackup};
-use basic_agent_api_types::finding::{Finding, Kind};
+use basic_agent_cluster::instrumentation::{Encoder, Monitored};
+use basic_agent_cluster::outbound::retry::RetryPolicy;
+use basic_agent_cluster::records::Records;
+use basic_agent_cluster::stores::databases::Databases;
+use basic_agent_cluster::stores::redis::RedisNode;
 use basic_agent_config::{BackupConfig, Config, Loaded};
-use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_agent_control::records::Records;
-use basic_agent_http::retry::RetryPolicy;
-use basic_agent_wiring::databases::Databases;
-use basic_agent_wiring::redis::RedisNode;
+use basic_agent_types::autopilot::{BackupFailure, BackupReport, BackupSchedule, KeptBackup};
+use basic_agent_types::finding::{Finding, Kind};
 use basic_directories::Directories;
 use basic_membership::{AnnouncedState, Cluster};
-use basic_sql::{Database, Position};
+use basic_rows::{Database, Position};
 use basic_sync::backup::About;
 use basic_sync::net::Handle;
 use jiff::Timestamp;
@@ -66,7 +66,7 @@ pub struct Backups {
     database: Option<Database>,
     databases: Databases,
     shared_files: SharedFiles,
-    mirror: Option<Arc<dyn crate::mirror::Keeper>>,
+    mirror: Option<Arc<dyn basic_agent_cluster::backups::archive::Keeper>>,
     records: Records,
     directories: Option<Directories>,
     /// The node's settings and secrets. Only an encrypted backup has them.
@@ -251,7 +251,7 @@ impl Backups {
     }
 
     /// The mirror, if this node stores it. With a continuous backup, the writer does that.
-    fn own_mirror(&self) -> Option<&Arc<dyn crate::mirror::Keeper>> {
+    fn own_mirror(&self) -> Option<&Arc<dyn basic_agent_cluster::backups::archive::Keeper>> {
         let is_own = self.secret_settings().is_some() && self.continuous.is_none();
         self.mirror.as_ref().filter(|_| is_own)
     }
@@ -399,7 +399,7 @@ impl Backups {
     }
 
     /// Opens the parts of a backup. This blocks.
-    fn contents(&self, rows: Option<basic_sql::Backup>, redis: Snapshot) -> io::Result<Contents> {
+    fn contents(&self, rows: Option<basic_rows::Backup>, redis: Snapshot) -> io::Result<Contents> {
         let documents = (self.replica.backup(self.about.clone())).map_err(io::Error::other)?;
         let files = self.directories.as_ref().map(Directories::archive);
         let mut contents =

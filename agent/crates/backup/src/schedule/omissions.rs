@@ -1,8 +1,8 @@
 //! Decides which omissions of the scheduled backups are a finding.
 
-use basic_agent_api_types::autopilot::KeptBackup;
-use basic_agent_api_types::finding::{Finding, Kind};
-use basic_sql::{Omission, OmissionKind};
+use basic_agent_types::autopilot::KeptBackup;
+use basic_agent_types::finding::{Finding, Kind};
+use basic_database_types::{Omission, OmissionKind};
 
 use super::Backups;
 

@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use basic_agent_control::generation::Generation;
-use basic_agent_wiring::choices::Choices;
+use basic_agent_cluster::generation::Generation;
+use basic_agent_cluster::settings::choices::Choices;
 use basic_os::atomic;
 use serde::{Deserialize, Serialize};
 use toml_edit::{DocumentMut, Item};

@@ -5,6 +5,8 @@ use std::io::{self, BufReader, BufWriter, Seek as _};
 use std::time::SystemTime;
 use std::time::{Duration, Instant};
 
+use basic_agent_cluster::backups::archive::Follow;
+use basic_agent_cluster::console::Unwatched;
 use basic_agent_config::{Config, VERSION_FILE_NAME};
 use basic_directories::{Directories, Mirror, ReplayedFiles, Selection};
 use basic_os::atomic;
@@ -18,9 +20,8 @@ use super::files::{Origin, StandbyFiles};
 use super::replica::{Download, FurtherReplica, Replica};
 use super::watchdog::watched;
 use super::{Progress, Promotion, Refusal};
-use crate::console::Unwatched;
 use crate::continuous::{IDLE_INTERVAL, Location, Storage};
-use crate::mirror::{Archive, Follow};
+use crate::mirror::StoredArchive;
 use crate::restore::{Failure, Recovery, require_space};
 use crate::storage;
 
@@ -257,11 +258,8 @@ impl Follower {
         }
         let storage = self.storage().map_err(|failure| failure.to_string())?;
         let mut output = Unwatched;
-        let following = self.code.follow(
-            Archive::of_writer(storage.clone()),
-            &self.settings,
-            &mut output,
-        );
+        let archive = StoredArchive::of_writer(storage.clone());
+        let following = self.code.follow(&archive, &self.settings, &mut output);
         let outcome = match watched(&storage, following).await {
             Ok(outcome) => outcome.map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),

@@ -18,10 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_api_types::{duration_ms, restore};
+use basic_agent_cluster::instrumentation::{Encoder, Monitored};
 use basic_agent_config::{Config, Sources};
-use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_agent_types::finding::{Finding, Kind};
+use basic_agent_types::{duration_ms, restore};
 use basic_directories::Directories;
 use jiff::Timestamp;
 use tokio::runtime::Handle;
@@ -81,7 +81,7 @@ impl StandbySite {
     pub fn open(
         data_dir: &Path,
         directories: Option<Directories>,
-        code: Box<dyn crate::mirror::Follow>,
+        code: Box<dyn basic_agent_cluster::backups::archive::Follow>,
     ) -> io::Result<(Arc<Self>, impl Future<Output = ()> + Send + use<>)> {
         let files = StandbyFiles::in_data_dir(data_dir);
         let origin = files.origin()?;

@@ -5,7 +5,7 @@ use std::io::{self, Seek as _};
 use std::path::Path;
 
 use basic_agent_config::Config;
-use basic_primary::{LogCursor, Replay};
+use basic_database::{LogCursor, Replay};
 use jiff::Timestamp;
 use tracing::info;
 

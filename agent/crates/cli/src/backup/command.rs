@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
-use basic_agent_api_types::data::Collections;
+use basic_agent_backup::DATABASE_TIMEOUT;
 use basic_agent_backup::file::{ArchiveError, Destination, Survey, key, moment};
-use basic_agent_backup::{Console as _, DATABASE_TIMEOUT};
+use basic_agent_cluster::console::Console as _;
 use basic_agent_config::Environment;
+use basic_agent_types::data::Collections;
 use basic_sync::backup::{BackupKey, Reader, Sealer};
 use clap::{Args, Subcommand};
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::safety::Drill as Report;
-use basic_agent_autopilot::database_server::launcher;
+use basic_agent_app::database_server::launcher;
 use basic_agent_backup::drill::{self, Outcome, Plan};
 use basic_agent_config::Environment;
+use basic_agent_types::safety::Drill as Report;
 use bytes::Bytes;
 use clap::Args;
 

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use basic_agent_api_types::restore::Restored;
 use basic_agent_backup::file::{Survey, moment};
 use basic_agent_backup::restore::{Done, Report};
 use basic_agent_config::Printable;
+use basic_agent_types::restore::Restored;
 use basic_sync::backup::Totals;
 use bytesize::ByteSize;
 use serde_json::{Value, json};

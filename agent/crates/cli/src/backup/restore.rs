@@ -3,13 +3,13 @@
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::restore::RestoreProgress;
 use basic_agent_backup::restore::{
     Cluster, Documents, FileRestore, Mode, PointInTime, Report, Target,
 };
 use basic_agent_backup::unusable;
 use basic_agent_config::{Environment, Printable};
+use basic_agent_types::Attribution;
+use basic_agent_types::restore::RestoreProgress;
 use clap::Args;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
@@ -58,6 +58,10 @@ pub(crate) struct Restore {
     /// Its database and files are saved before they are replaced.
     #[arg(long)]
     force: bool,
+    /// Go on although the backup lacks one of the cluster's databases, or anything that it has failed to read. That data
+    /// is not restored.
+    #[arg(long, conflicts_with_all = ["to", "dismiss"])]
+    accept_missing_data: bool,
     /// Merge: restore missing data without overwriting newer data, and skip Redis and a database that has data. Without
     /// --merge, --as-new or --all, the command refuses if it could skip a part of the backup.
     #[arg(long, conflicts_with = "as_new")]
@@ -147,6 +151,7 @@ impl Restore {
             file: &file,
             mode: self.mode(),
             force: self.force,
+            accepts_missing_data: self.accept_missing_data,
             words: &self.words(),
             client,
         };
@@ -188,6 +193,7 @@ impl Restore {
             None => {
                 let mut cluster = Cluster::examine(&restore, client, &words).await?;
                 cluster.force = self.force;
+                cluster.accepts_missing_data = self.accept_missing_data;
                 cluster.whole_server = self.whole_server;
                 cluster.check()?;
                 if !self.yes {

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::restore::StandbySite;
-use basic_agent_api_types::status::Status;
 use basic_agent_backup::DATABASE_TIMEOUT;
 use basic_agent_config::Environment;
+use basic_agent_types::restore::StandbySite;
+use basic_agent_types::status::Status;
 use clap::Args;
 use serde_json::json;
 use tokio::time::sleep;

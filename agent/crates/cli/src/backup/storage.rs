@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use basic_agent_api_types::autopilot::BackupReport;
 use basic_agent_backup::continuous::{Location, Storage};
 use basic_agent_backup::file::{Access, url};
 use basic_agent_backup::{generated_key, unusable};
 use basic_agent_config::{Environment, OffsiteConfig, Sources, StorageUrl};
+use basic_agent_types::autopilot::BackupReport;
 use clap::Args;
 
 use crate::autopilot::{Show, backups};

@@ -54,6 +54,12 @@ pub(super) struct Configure {
     /// Change only this node.
     #[arg(long)]
     local: bool,
+    /// Move the writer although it has logical replication slots. The next writer lacks them, so their readers miss changes.
+    #[arg(long)]
+    lose_slots: bool,
+    /// Remove a pattern from app.ignore, although the newest of the hosts' files then replaces the others.
+    #[arg(long)]
+    merge_ignored: bool,
     /// Do not ask. Without a terminal, it never does.
     #[arg(long)]
     yes: bool,
@@ -125,13 +131,16 @@ impl Configure {
         }
         for change in changes.certificates.into_iter().chain([changes.addresses]) {
             let rollout = Rollout::plan(&agent, Some(change.for_origin()), Some(change), output)?;
-            self.confirm(output)?;
+            self.confirm(&rollout, output)?;
             rollout.run(output)?;
         }
         Ok(())
     }
 
-    fn confirm(&self, output: &mut Output) -> Result<(), CliError> {
+    fn confirm(&self, rollout: &Rollout<'_>, output: &mut Output) -> Result<(), CliError> {
+        if !self.lose_slots {
+            rollout.check_slots()?;
+        }
         if !self.yes && stdin().is_terminal() && !output.confirms() {
             return Err(failure(
                 "that was not confirmed. Nothing was changed".to_owned(),
@@ -158,6 +167,9 @@ impl Configure {
             };
             output.remark(format_args!("{}{only}", shown(&edit.describe())));
         }
+        if !self.merge_ignored {
+            edits::refuse_unignoring(&edits::parse(&local::read()?)?, &edits)?;
+        }
         let agent = Installed::open(&self.credentials, environment)?;
         let moved = move_of(&agent, &edits);
         let shared = Vec::from_iter(
@@ -175,7 +187,7 @@ impl Configure {
             own.id.clone_from(&shared.id);
         }
         let rollout = Rollout::plan(&agent, Some(own), shared, output)?;
-        self.confirm(output)?;
+        self.confirm(&rollout, output)?;
         rollout.run(output)?;
         if moved.is_none() || self.local {
             return Ok(());

@@ -9,22 +9,21 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
-use basic_agent_autopilot::rollout::command::{Next, Sequence};
-use basic_agent_autopilot::rollout::{
-    Cover, END_TURN, Kind, Purpose, Step, TAKE_TURN, TurnRequest,
-};
-use basic_agent_control::rpc;
-use basic_agent_peer::Connector;
+use basic_agent_app::turn::{Cover, END_TURN, Purpose, TAKE_TURN, TurnRequest};
+use basic_agent_cluster::rpc;
+use basic_agent_release::rollout::command::{Next, Sequence};
+use basic_agent_release::rollout::{Kind, Step};
 use basic_agent_setup::configure::change::{Change, Phase, Records};
 use basic_agent_setup::configure::edits::Edit;
 use basic_agent_setup::configure::local;
 use basic_agent_setup::configure::remote::{self, Ability, Request, Response};
+use basic_agent_types::jobs::refuse_slot_loss;
+use basic_peer::Connector;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::client::Target;
-use crate::installed::POLL_INTERVAL;
-use crate::installed::{Installed, failure, is_running, peer_address, wait};
+use crate::installed::{Installed, POLL_INTERVAL, failure, is_running, peer_address, wait};
 use crate::output::{Output, shown};
 use crate::user::user;
 use crate::{CliError, block_on};
@@ -79,6 +78,8 @@ struct Roles {
     writer: String,
     /// Those that are in sync.
     standbys: Vec<String>,
+    /// The writer's logical replication slots.
+    slots: Vec<String>,
 }
 
 struct Node {
@@ -211,6 +212,27 @@ impl<'a> Rollout<'a> {
         self.nodes.sort_by_key(|node| node.address.is_none());
         self.takeover.set(Takeover::Pending);
         Ok(())
+    }
+
+    /// Refuses a change that restarts the writer's agent, if the move of its role would lose replication slots.
+    pub(super) fn check_slots(&self) -> Result<(), CliError> {
+        let Some((roles, own)) = self.roles.as_ref().zip(self.own.as_ref()) else {
+            return Ok(());
+        };
+        let Err(refusal) = refuse_slot_loss(&roles.slots) else {
+            return Ok(());
+        };
+        let changes_writer = self.nodes.iter().any(|node| node.id == roles.writer);
+        // If this host has the change already, its plan does not show what the writer's would restart.
+        let is_harmless = !self.has_work || local::restarts_agent(own)? == Some(false);
+        if !changes_writer || is_harmless {
+            return Ok(());
+        }
+        Err(failure(format!(
+            "{}. Nothing was changed\n  next: {}",
+            shown(&refusal.message),
+            refusal.next
+        )))
     }
 
     pub(super) fn run(self, output: &mut Output) -> Result<(), CliError> {
@@ -439,7 +461,13 @@ impl<'a> Rollout<'a> {
     }
 
     fn hand_over(&self, node: &str) -> Result<(), CliError> {
-        let body = json!({ "node": node, "by": user(), "why": "configure" }).to_string();
+        // A rollout that moves a writer with slots has had the operator's consent.
+        let had_slots = self
+            .roles
+            .as_ref()
+            .is_some_and(|roles| !roles.slots.is_empty());
+        let request = json!({ "node": node, "by": user(), "why": "configure" });
+        let body = crate::handover::with_slot_loss(request, had_slots).to_string();
         let client = self.agent.client().with_timeout(HANDOVER_MAX);
         block_on(async {
             Ok(client
@@ -458,11 +486,13 @@ impl Roles {
                 !it.status.failover.fenced || !it.status.failover.standbys.is_empty()
             })
         });
-        let status = agent.writer()?.status;
+        let before = agent.writer()?;
+        let status = before.status;
         let writer = status.report.writer.filter(|_| status.failover.fenced);
         Ok(writer.map(|writer| Self {
             writer,
             standbys: status.failover.standbys,
+            slots: before.logical_slots,
         }))
     }
 }

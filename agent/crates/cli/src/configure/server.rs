@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::safety::Safety;
 use basic_agent_config::Environment;
 use basic_agent_setup::configure::server::{self, Addition};
+use basic_agent_types::safety::Safety;
 
 use super::Configure;
 use super::rollout::Rollout;
@@ -45,7 +45,7 @@ impl Configure {
         }
         let mut rollout = Rollout::plan(&agent, Some(change.for_origin()), Some(change), output)?;
         rollout.prepare_takeover()?;
-        self.confirm(output)?;
+        self.confirm(&rollout, output)?;
         rollout.run(output)?;
         await_copies(&agent, &name, output)
     }

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use basic_agent_api_types::data::BatchReceipt;
+use basic_agent_types::data::BatchReceipt;
 use bytes::Bytes;
 use clap::Args;
 

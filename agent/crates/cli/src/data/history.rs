@@ -2,7 +2,7 @@
 
 use std::num::NonZeroUsize;
 
-use basic_agent_api_types::data::{HistoryPage, HistoryVersion};
+use basic_agent_types::data::{HistoryPage, HistoryVersion};
 use clap::Args;
 
 use super::args::{DocumentArgs, ReadArgs};

@@ -8,7 +8,7 @@ mod watch;
 use std::io::{self, Read};
 use std::num::NonZeroUsize;
 
-use basic_agent_api_types::data::{Collections, DataPage, Written};
+use basic_agent_types::data::{Collections, DataPage, Written};
 use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU64;
 
-use basic_agent_api_types::data::Change;
+use basic_agent_types::data::Change;
 use clap::Args;
 
 use basic_agent_config::Printable;

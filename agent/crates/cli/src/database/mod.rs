@@ -7,13 +7,14 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::database::{
+use basic_agent_types::Attribution;
+use basic_agent_types::database::{
     Adopt, ApplySchema, ConflictResolution, DatabaseStatus, PauseFailover, ResolveConflict,
     SetWriter,
 };
-use basic_agent_api_types::jobs::WriterStatus;
-use basic_sql::{Conflict, Conflicts, LostValues, Outcome, Plan, Topology, Verification};
+use basic_agent_types::jobs::WriterStatus;
+use basic_database_types::{Outcome, Plan, Topology, Verification};
+use basic_rows::{Conflict, Conflicts, LostValues};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
@@ -23,14 +24,14 @@ use super::flags::{ClientArgs, FormatArgs, file_or_default};
 use super::output::Output;
 use super::user::user;
 use super::{CliError, block_on};
+use basic_agent_app::compose::Compose;
+use basic_agent_app::compose::server::Server;
 use basic_agent_backup::DATABASE_TIMEOUT;
-use basic_agent_compose::Compose;
-use basic_agent_compose::server::Server;
+use basic_agent_cluster::stores::database::settings;
+use basic_agent_cluster::stores::primary;
 use basic_agent_config::durations::parse_duration;
 use basic_agent_config::{Config, Environment, Loaded, Sources};
 use basic_agent_setup::systemd::service;
-use basic_agent_wiring::database::settings;
-use basic_agent_wiring::primary;
 
 /// Flags of `database`.
 #[derive(Debug, Args)]
@@ -257,12 +258,12 @@ impl Database {
             return block_on(async {
                 match self.action {
                     Action::Plan => self.print(
-                        basic_primary::examine(settings).await.map_err(failed)?,
+                        basic_database::examine(settings).await.map_err(failed)?,
                         output,
                     ),
                     _ => {
                         let data_dir = settings.data_dir.clone();
-                        let outcome = basic_primary::uninstall(settings).await.map_err(failed)?;
+                        let outcome = basic_database::uninstall(settings).await.map_err(failed)?;
                         basic_agent_setup::systemd::server_package::thaw(&data_dir)?;
                         self.print(outcome, output)
                     }
@@ -271,11 +272,11 @@ impl Database {
         }
         match self.action {
             Action::Plan => self.print(
-                basic_sql::plan(settings.into(), false).map_err(failed)?,
+                basic_rows::plan(settings.into(), false).map_err(failed)?,
                 output,
             ),
             _ => self.print(
-                basic_sql::uninstall(settings.into()).map_err(failed)?,
+                basic_rows::uninstall(settings.into()).map_err(failed)?,
                 output,
             ),
         }
@@ -512,7 +513,7 @@ fn shell(config: &Config, arguments: &[String]) -> Result<(), CliError> {
         CliError::Agent("the command needs [database] topology = \"primary\"".into())
     })?;
     block_on(async {
-        let mut client = basic_primary::shell(settings).await.map_err(failed)?;
+        let mut client = basic_database::shell(settings).await.map_err(failed)?;
         let error = client.args(arguments).exec();
         Err(CliError::Agent(
             format!("cannot run the database's client: {error}").into(),
@@ -526,13 +527,13 @@ fn release_further_servers(node: &Config) -> Result<(), CliError> {
         // An interrupted attempt may have moved the data already.
         let is_managed = Server::further(node, name).is_some_and(|it| it.data_dir.exists());
         if let Some(server) = primary::settings(&own, "").filter(|_| is_managed) {
-            block_on(async { basic_primary::uninstall(server).await.map_err(failed) })?;
+            block_on(async { basic_database::uninstall(server).await.map_err(failed) })?;
         }
     }
     Ok(())
 }
 
-fn failed(error: basic_sql::Error) -> CliError {
+fn failed(error: basic_database_types::Error) -> CliError {
     CliError::Agent(format!("{error}\n  next: {}", error.next).into())
 }
 

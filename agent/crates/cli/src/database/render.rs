@@ -1,9 +1,8 @@
 //! The results of the `database` commands as text.
 
-use basic_agent_api_types::database::DatabaseStatus;
-use basic_sql::{
-    Code, Conflict, Conflicts, Error, LostValues, Outcome, Plan, Topology, Verification,
-};
+use basic_agent_types::database::DatabaseStatus;
+use basic_database_types::{Code, Error, Outcome, Plan, Topology, Verification};
+use basic_rows::{Conflict, Conflicts, LostValues};
 use serde::Serialize;
 
 use crate::output::{Output, counted};

@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fs};
 
-use basic_agent_api_types::autopilot::{AppProcesses, ProcessState};
-use basic_agent_api_types::jobs::WriterStatus;
 use basic_agent_config::{HttpUrl, PeerSecret, write_secret};
 use basic_agent_setup::node::NO_DATABASE;
+use basic_agent_types::autopilot::{AppProcesses, ProcessState};
+use basic_agent_types::jobs::WriterStatus;
+use basic_database_types::DatabaseUrl;
 use basic_os::process::Process;
 use clap::{Args, value_parser};
 use futures_util::future::{join_all, select_all};
@@ -28,6 +29,7 @@ use crate::table::{Cell, Table};
 /// How long an agent may take to drain and to stop its app.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const NO_DATABASE_CHOICE: &str = "it is unknown whether the app has a database, and each node would serve its own data\n  next: give --database URL, such as sqlite:{node}.db, or --database none if the app has none or all nodes already share one";
+const DISMISS: &str = "app.dismiss=";
 const NODES_MAX: u16 = 16;
 /// How many standbys a writer keeps in sync.
 const STANDBYS_MAX: usize = 2;
@@ -54,7 +56,8 @@ pub(super) struct Dev {
     /// How the database is replicated [default: primary]
     ///
     /// With primary and SQLite, the app runs only on the writer. With a server, each agent runs one in --dir and relays at
-    /// the port {database_port}, as in postgres://app@127.0.0.1:{database_port}/app.
+    /// the port {database_port}, as in postgres://app@127.0.0.1:{database_port}/app. A new server needs a password for that
+    /// account: give --set database.password_file=FILE.
     #[arg(long, value_parser = ["per-node", "primary", "shared"], requires = "database")]
     topology: Option<String>,
     /// The app's health check path [default: only connect to its port]
@@ -88,6 +91,8 @@ struct Settings {
     file: String,
     /// Whether a recipe says how to check the app's health.
     has_probe: bool,
+    /// The entries of `[app] dismiss` in the file.
+    dismissed: Vec<String>,
 }
 
 impl Dev {
@@ -128,13 +133,14 @@ impl Dev {
     /// With a recipe, writes a file that has both its settings and those of agent.toml.
     fn settings(&self, output: &mut Output) -> Result<Settings, CliError> {
         let own = format!("{}/agent.toml", self.dir);
+        let mut settings = read_toml(own.as_ref())?;
         let Some(recipe) = &self.recipe else {
             return Ok(Settings {
                 file: own,
                 has_probe: false,
+                dismissed: dismissed(&settings),
             });
         };
-        let mut settings = read_toml(own.as_ref())?;
         let left_out = recipe::apply(&read_toml(recipe)?, &mut settings);
         if !left_out.is_empty() {
             output.remark(format!(
@@ -149,6 +155,7 @@ impl Dev {
         Ok(Settings {
             file,
             has_probe: recipe::has_probe(&settings),
+            dismissed: dismissed(&settings),
         })
     }
 
@@ -202,7 +209,7 @@ impl Dev {
                     node.name, node.app
                 ));
                 agents.push(
-                    self.spawn(node, settings)
+                    self.spawn(node, nodes, settings)
                         .map_err(|error| LaunchError::Spawn("an agent".to_owned(), error))?,
                 );
             }
@@ -230,7 +237,24 @@ impl Dev {
         (1..).take_while(has_data).count()
     }
 
-    fn spawn(&self, node: &Node, shared: &Settings) -> io::Result<Process> {
+    /// The SQLite files of the other nodes. They lie among the app's files, and change while it runs, so an agent would
+    /// take them for databases of its own app that nothing replicates.
+    fn databases_beside(&self, node: &Node, nodes: &[Node]) -> io::Result<Vec<String>> {
+        let mut given = self.set.iter().rev();
+        let given = given.find_map(|setting| setting.strip_prefix("database.url="));
+        let mut files = Vec::new();
+        for other in nodes.iter().filter(|other| other.name != node.name) {
+            let url = given.or(self.database.as_deref());
+            // The agent reports an invalid URL.
+            let url = url.and_then(|url| other.substitute(url).parse::<DatabaseUrl>().ok());
+            if let Some(file) = url.as_ref().and_then(DatabaseUrl::sqlite_path) {
+                files.push(std::path::absolute(file)?.to_string_lossy().into_owned());
+            }
+        }
+        Ok(files)
+    }
+
+    fn spawn(&self, node: &Node, nodes: &[Node], shared: &Settings) -> io::Result<Process> {
         let Node {
             name,
             peer,
@@ -268,6 +292,15 @@ impl Dev {
             }
         }
         settings.extend(self.set.iter().map(|setting| node.substitute(setting)));
+        let mut dismissed = self.databases_beside(node, nodes)?;
+        if !dismissed.is_empty() {
+            let given = settings.extract_if(.., |setting| setting.starts_with(DISMISS));
+            match given.last() {
+                Some(setting) => dismissed.push(setting[DISMISS.len()..].to_owned()),
+                None => dismissed.extend_from_slice(&shared.dismissed),
+            }
+            settings.push(format!("{DISMISS}{}", dismissed.join(",")));
+        }
         let binary = env::current_exe()?.to_string_lossy().into_owned();
         let mut words = vec![
             binary,
@@ -335,6 +368,16 @@ fn read_toml(path: &Path) -> Result<DocumentMut, CliError> {
     };
     let text = fs::read_to_string(path).map_err(|error| unusable(&error))?;
     text.parse().map_err(|error| unusable(&error))
+}
+
+fn dismissed(settings: &DocumentMut) -> Vec<String> {
+    let entries = settings.get("app").and_then(|app| app.get("dismiss"));
+    let entries = entries.and_then(|entries| entries.as_array());
+    let texts = entries
+        .into_iter()
+        .flatten()
+        .filter_map(|entry| entry.as_str());
+    texts.map(str::to_owned).collect()
 }
 
 /// Whether the app runs only on the writer, and the other nodes are ready to take over.

@@ -16,9 +16,9 @@ use super::report::Check;
 use super::running::Running;
 use super::seeds::{self, Probe};
 use super::{CONNECT_MAX, Subject};
-use basic_agent_control::checks;
-use basic_agent_control::os::addresses;
-use basic_agent_peer::ConnectError;
+use basic_agent_cluster::checks;
+use basic_agent_cluster::os::addresses;
+use basic_peer::ConnectError;
 
 const NAME: &str = "advertised address";
 const NEXT: &str =
@@ -189,8 +189,8 @@ fn evaluate_running(
 mod tests {
     use super::super::report::Verdict;
     use super::*;
-    use basic_agent_api_types::members::Member;
-    use basic_agent_api_types::status::Status;
+    use basic_agent_types::members::Member;
+    use basic_agent_types::status::Status;
 
     const INTERVAL: Duration = Duration::from_millis(200);
 

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::app_reason::AppReason;
-use basic_agent_inspect::fetch;
+use basic_agent_cluster::client::local;
+use basic_agent_types::app_reason::AppReason;
 use basic_balancer::get::{GetError, HttpResponse, get};
 use basic_balancer::{HttpVersion, Target};
 use http::{HeaderMap, StatusCode};
@@ -12,9 +12,9 @@ use super::holder::Holder;
 use super::report::Check;
 use super::running::AtApi;
 use super::{Subject, blocking};
+use basic_agent_cluster::settings;
 use basic_agent_config::{AppConfig, AppUrl, HttpUrl};
-use basic_agent_host::sockets::tcp_holder;
-use basic_agent_wiring::settings;
+use basic_os::host::sockets::tcp_holder;
 
 const NAME: &str = "app";
 const ADVERTISED: &str = "app as advertised";
@@ -130,7 +130,7 @@ async fn examine_at(name: &str, target: Target, url: &AppUrl, app: &AppConfig) -
             .await;
             status
                 .ok()
-                .and_then(|response| fetch::understood(&response))
+                .and_then(|response| local::understood(&response))
         }
         _ => None,
     };

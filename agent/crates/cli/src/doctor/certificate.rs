@@ -5,11 +5,12 @@ use std::time::SystemTime;
 
 use super::Subject;
 use super::report::Check;
-use basic_agent_api_types::rfc3339;
+use basic_agent_cluster::checks;
 use basic_agent_config::HttpsConfig;
-use basic_agent_control::checks;
-use basic_agent_https::Authority;
-use basic_agent_peer::{ClientCertificate, Validity};
+use basic_agent_config::client_certificate::ClientCertificate;
+use basic_agent_site::https::Authority;
+use basic_agent_types::rfc3339;
+use basic_peer::Validity;
 
 const NAME: &str = "client certificate";
 
@@ -82,7 +83,10 @@ fn expiry(
 
 fn evaluate(name: &str, settings: [&'static str; 2], files: &ClientCertificate) -> Check {
     match files.open_as(settings) {
-        Ok(tls) => expiry(name, files, Validity::served_by(&tls), SystemTime::now()),
+        Ok(tls) => {
+            let validity = tls.certificate().and_then(|leaf| Validity::of(&leaf));
+            expiry(name, files, validity, SystemTime::now())
+        }
         Err(error) => Check::failure(
             name,
             error.to_string(),

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 
 use super::Subject;
 use super::report::Check;
-use basic_agent_api_types::members::Member;
-use basic_agent_control::checks;
+use basic_agent_cluster::checks;
+use basic_agent_types::members::Member;
 
 const NAME: &str = "clocks";
 

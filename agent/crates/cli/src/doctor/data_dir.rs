@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use basic_agent_control::os::resources::nearest_existing;
+use basic_agent_cluster::os::resources::nearest_existing;
 use basic_membership::{Identity, IdentityError, NodeId};
 use basic_sync::storage::RedbStorage;
 use rustix::fs::Access;

@@ -1,11 +1,11 @@
 //! The application's database: whether it is replicated, and what stands in the way.
 
-use basic_sql::{Code, Error, Topology};
+use basic_database_types::{Code, Error, Topology};
 
 use super::report::Check;
 use super::{Subject, blocking};
-use basic_agent_wiring::database::settings;
-use basic_agent_wiring::primary;
+use basic_agent_cluster::stores::database::settings;
+use basic_agent_cluster::stores::primary;
 
 const NAME: &str = "database";
 
@@ -32,10 +32,10 @@ pub(super) async fn examine(subject: &Subject) -> Vec<Check> {
     };
     let running = subject.own_pid().is_some();
     let (mode, plan) = match primary::settings(&subject.config, "") {
-        Some(settings) => (Topology::Primary, basic_primary::examine(settings).await),
+        Some(settings) => (Topology::Primary, basic_database::examine(settings).await),
         None => (
             settings.topology(),
-            blocking(move || basic_sql::plan(settings.into(), running)).await,
+            blocking(move || basic_rows::plan(settings.into(), running)).await,
         ),
     };
     match plan {

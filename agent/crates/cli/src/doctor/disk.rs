@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use super::report::Check;
 use super::{Subject, blocking};
-use basic_agent_control::checks;
-use basic_agent_control::os::resources::{DiskSpace, nearest_existing};
+use basic_agent_cluster::checks;
+use basic_agent_cluster::os::resources::{DiskSpace, nearest_existing};
 
 const SPACE: &str = "disk space";
 const LATENCY: &str = "disk latency";

@@ -8,7 +8,7 @@ use std::fmt;
 use std::fs;
 use std::path::Path;
 
-use basic_agent_host::process::Process;
+use basic_os::host::process::Process;
 
 /// A process that holds a port or a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use super::Subject;
 use super::report::Check;
-use basic_agent_control::checks;
-use basic_agent_control::os::resources::OpenFiles;
+use basic_agent_cluster::checks;
+use basic_agent_cluster::os::resources::OpenFiles;
 
 const NAME: &str = "file limit";
 

@@ -5,7 +5,7 @@
 //! unreplicated state, Redis, the seeds and advertised address (over TLS), the round trip to the writer, peer clocks, the disk, process limits, the hook command, the access
 //! log, the configured paths, the proxy's certificate, and conflicts with another agent.
 //!
-//! A rule that `status` applies too is in [`basic_agent_control::checks`].
+//! A rule that `status` applies too is in [`basic_agent_cluster::checks`].
 //!
 //! Checks have no lasting effect: they bind ports briefly, measure the disk with an unnamed file, and briefly take
 //! a shared lock on the store. An agent that starts at that moment could find a port in use; a running one sees a
@@ -50,7 +50,7 @@ pub use report::{Check, Report, Verdict};
 
 use basic_agent_backup::standby::StandbyFiles;
 use basic_agent_config::{Config, Sources};
-use basic_agent_peer::Connector;
+use basic_peer::Connector;
 use data_dir::Store;
 use running::{AtApi, Running};
 

@@ -3,9 +3,9 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
+use basic_agent_cluster::checks::port_holder_command;
 use basic_agent_config::RedisConfig;
-use basic_agent_control::checks::port_holder_command;
-use basic_agent_host::sockets;
+use basic_os::host::sockets;
 
 use super::holder::Holder;
 use super::report::Check;

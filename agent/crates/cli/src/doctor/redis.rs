@@ -1,8 +1,8 @@
 //! Checks that the agent can run the server of `[redis]`. Its port is checked with the others.
 
+use basic_agent_cluster::stores::redis::settings;
 use basic_agent_config::RedisConfig;
-use basic_agent_wiring::redis::settings;
-use basic_sql::Code;
+use basic_database_types::Code;
 
 use super::blocking;
 use super::report::Check;

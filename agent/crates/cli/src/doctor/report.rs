@@ -1,6 +1,6 @@
 //! The results of the checks.
 
-use basic_agent_api_types::finding::Finding;
+use basic_agent_types::finding::Finding;
 use serde::Serialize;
 
 /// The result of one check, from best to worst.

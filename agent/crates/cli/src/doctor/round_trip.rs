@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::proxy::Proxy;
 use basic_agent_config::{RunOn, WITNESS_LABEL};
+use basic_agent_types::proxy::Proxy;
 use basic_balancer::Strategy;
+use basic_database_types::Topology;
 use basic_os::causes::with_causes;
-use basic_sql::Topology;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 

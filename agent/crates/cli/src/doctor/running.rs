@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use basic_agent_api_types::finding::Finding;
-use basic_agent_api_types::https::{CertificateList, CertificateStatus};
-use basic_agent_api_types::inspection::Inspection;
-use basic_agent_api_types::members::{Member, Members};
-use basic_agent_api_types::problem::MEDIA_TYPE;
-use basic_agent_api_types::status::Status;
-use basic_agent_inspect::fetch::{API_TIMEOUT, understood};
+use basic_agent_cluster::client::local::{API_TIMEOUT, understood};
+use basic_agent_types::finding::Finding;
+use basic_agent_types::https::{CertificateList, CertificateStatus};
+use basic_agent_types::inspection::Inspection;
+use basic_agent_types::members::{Member, Members};
+use basic_agent_types::problem::MEDIA_TYPE;
+use basic_agent_types::status::Status;
 use basic_balancer::Target;
 use basic_balancer::get::{self, GetError, HttpResponse};
 use http::HeaderMap;

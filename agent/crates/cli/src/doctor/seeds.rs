@@ -11,9 +11,9 @@ use tokio::time::timeout;
 
 use super::report::{Check, Verdict};
 use super::{CONNECT_MAX, Subject};
+use basic_agent_cluster::checks;
 use basic_agent_config::HostPort;
-use basic_agent_control::checks;
-use basic_agent_peer::{ConnectError, Connector, Protocol};
+use basic_peer::{ConnectError, Connector, Protocol};
 
 /// The timeout for resolving a name.
 const RESOLVE_MAX: Duration = Duration::from_secs(2);

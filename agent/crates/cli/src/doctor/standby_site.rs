@@ -1,6 +1,6 @@
 //! Checks a standby site, whose app and database are meant to be stopped.
 
-use basic_agent_api_types::finding::Kind;
+use basic_agent_types::finding::Kind;
 
 use super::Subject;
 use super::report::Check;

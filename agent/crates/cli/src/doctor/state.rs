@@ -1,9 +1,9 @@
 //! Looks for state of the app that no setting covers.
 
-use basic_agent_api_types::finding::Finding;
 use basic_agent_config::Config;
-use basic_agent_inspect::app::Hidden;
-use basic_agent_inspect::coverage::{Inspector, is_dismissed};
+use basic_agent_mirror::coverage::{Inspector, is_dismissed};
+use basic_agent_mirror::inspect::app::Hidden;
+use basic_agent_types::finding::Finding;
 
 use super::report::Check;
 use super::{Subject, blocking};

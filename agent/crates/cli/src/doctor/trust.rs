@@ -6,10 +6,10 @@ use std::error::Error;
 
 use super::CONNECT_MAX;
 use super::report::Check;
+use basic_agent_cluster::generation::Generation;
+use basic_agent_cluster::keys::{Adoption, KeyFile, KeyFileError, KeyRing};
 use basic_agent_config::{Config, PeerSecret};
-use basic_agent_control::generation::Generation;
-use basic_agent_control::keys::{Adoption, KeyFile, KeyFileError, KeyRing};
-use basic_agent_peer::{Connector, Credentials, CredentialsError};
+use basic_peer::{Connector, Credentials, CredentialsError};
 
 const NAME: &str = "keys";
 /// The name that `doctor` presents to other agents while this node has no id.
@@ -65,7 +65,7 @@ pub(crate) fn connector(
     };
     let data_dir = &config.node.data_dir;
     let generation = Generation::read(data_dir).map_err(|source| {
-        basic_agent_control::keys::KeyFileError::Unreadable {
+        basic_agent_cluster::keys::KeyFileError::Unreadable {
             path: Generation::file_in(data_dir),
             source,
         }

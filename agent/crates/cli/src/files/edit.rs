@@ -5,12 +5,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::files::{
+use basic_agent_config::Printable;
+use basic_agent_types::files::{
     Audience, FILE_MAX, FileDiff, FileFormat, FileHistory, FileListeners, FileRollback,
     FileVersion, FileVersionName, ListenerKind, ListenerState, PREVIOUS, ReleaseAction,
     ReleaseState,
 };
-use basic_agent_config::Printable;
 use bytes::Bytes;
 use clap::Args;
 

@@ -1,9 +1,9 @@
 //! Shared files as text for people.
 
-use basic_agent_api_types::files::{
+use basic_agent_config::Printable;
+use basic_agent_types::files::{
     FileDiff, FileHistory, FileListeners, FileStatus, FileVersion, ListenerState, ReleaseState,
 };
-use basic_agent_config::Printable;
 
 use crate::output::{Colour, Output};
 use crate::table::{Cell, Table};

@@ -3,8 +3,8 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
+use basic_agent_cluster::keys::{Credential, JoinToken};
 use basic_agent_config::PeerSecret;
-use basic_agent_control::keys::{Credential, JoinToken};
 
 use super::run_in;
 

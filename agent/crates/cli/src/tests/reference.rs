@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::{env, fs};
 
-use basic_agent_api_types::finding::Kind;
 use basic_agent_config::KEYS;
+use basic_agent_types::finding::Kind;
 use clap::{Arg, Command, CommandFactory as _, Parser as _};
 
 use crate::Cli;

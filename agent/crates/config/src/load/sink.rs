@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use basic_agent_api_types::sinks::{SinkFormat, SinkMode};
+use basic_agent_types::sinks::{SinkFormat, SinkMode};
 
 use super::reader::Reader;
 use crate::key::{Key, KeyId};

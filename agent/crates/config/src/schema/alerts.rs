@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use basic_agent_api_types::finding::Severity;
+use basic_agent_types::finding::Severity;
 
 use crate::alerts::{MetricName, PrivateUrl};
 use crate::family::Family;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use basic_agent_api_types::sinks::{SinkFormat, SinkMode};
+use basic_agent_types::sinks::{SinkFormat, SinkMode};
 
 use crate::address::HealthPath;
 use crate::family::Family;

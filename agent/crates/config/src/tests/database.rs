@@ -43,7 +43,7 @@ fn a_password_is_never_shown_but_is_kept_in_a_written_file() {
     ] {
         let given = Given::nothing().flag("--set", &format!("database.url={url}"));
         let given = given.flag("--topology", "per-node");
-        if url.parse::<basic_sql_types::DatabaseUrl>().is_err() {
+        if url.parse::<basic_database_types::DatabaseUrl>().is_err() {
             let problems = given.problems().concat();
             assert!(
                 problems.contains(shown) && !problems.contains("XYZ"),

@@ -1,10 +1,10 @@
 //! Operators' commands. They run on any node, and reach the owner as replicated jobs.
 
-use basic_agent_api_types::sinks::{
+use basic_agent_cluster::operations::Actor;
+use basic_agent_types::sinks::{
     DeadLetter, DeadLetterList, DeadLetterQuery, DeadLetterSelection, SinkMode, SinkPreview,
     is_name,
 };
-use basic_agent_control::operations::Actor;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-use basic_agent_api_types::sinks::{DeadLetter, SinkMode};
-use basic_agent_control::records::Changes;
-use basic_agent_http::Error;
-use basic_agent_http::retry::{Failure, RetryPolicy};
+use basic_agent_cluster::outbound::Error;
+use basic_agent_cluster::outbound::retry::{Failure, RetryPolicy};
+use basic_agent_cluster::records::Changes;
+use basic_agent_types::sinks::{DeadLetter, SinkMode};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tracing::warn;
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use basic_agent_cluster::instrumentation::spans;
 use basic_agent_config::sink::SinkMapping;
-use basic_agent_control::instrumentation::spans;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::source::{Change, DELETED};
-use super::{Fields, Sink, digest, micros, now, rfc3339};
+use super::{Fields, Sink, digest, micros, now, rfc3339, text};
 use crate::sync_tasks::timestamp;
 
 /// Bounds on a ledger entry: the size of a retained value, and the number of field hashes.
@@ -197,7 +197,7 @@ impl Sink {
             }
             if live {
                 let [a, b, c, d, ..] =
-                    basic_agent_control::owner::score(&[&change.key, name, &value.to_string()]);
+                    basic_agent_cluster::owner::score(&[&change.key, name, &value.to_string()]);
                 let hash = u32::from_be_bytes([a, b, c, d]);
                 hashes.push(hash);
                 if before.live && before.hashes.binary_search(&hash).is_err() {
@@ -350,11 +350,4 @@ pub(super) fn status_field(mapping: &SinkMapping) -> &str {
         .iter()
         .find(|(_, origin)| *origin == "status")
         .map_or("status", |(name, _)| name)
-}
-
-/// A string without its quotes, or any other value as JSON.
-pub(super) fn text(value: &Value) -> String {
-    value
-        .as_str()
-        .map_or_else(|| value.to_string(), str::to_owned)
 }

@@ -28,21 +28,22 @@ mod worker;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use basic_agent_cluster::instrumentation::spans::DeliveryTracer;
+use basic_agent_cluster::operations::AuditLog;
+use basic_agent_cluster::records::{RecordError, Records};
 use basic_agent_config::Config;
 use basic_agent_config::sink::SinkSettings;
-use basic_agent_control::instrumentation::spans::DeliveryTracer;
-use basic_agent_control::operations::AuditLog;
-use basic_agent_control::records::{RecordError, Records};
-use basic_agent_links::Links;
 use basic_membership::Cluster;
-use basic_sql::Database;
+use basic_rows::Database;
 use basic_sync::net::Handle;
+use serde_json::Value;
 use tokio::sync::watch;
 
 use self::request::Renderer;
 use self::source::Source;
 use self::store::Store;
 use self::target::Target;
+use crate::links::Links;
 
 type Result<T, E = SinkError> = std::result::Result<T, E>;
 type Fields = serde_json::Map<String, serde_json::Value>;
@@ -163,7 +164,7 @@ fn unknown(name: &str) -> SinkError {
 
 /// A 96-bit hash in hexadecimal. Task ids and record keys depend on it, so it must never change.
 fn digest(parts: &[&str]) -> String {
-    hex::encode(&basic_agent_control::owner::score(parts)[..12])
+    hex::encode(&basic_agent_cluster::owner::score(parts)[..12])
 }
 
 /// Times are microseconds since 1970.
@@ -180,5 +181,12 @@ fn micros(duration: Duration) -> u64 {
 }
 
 fn rfc3339(time: u64) -> String {
-    basic_agent_api_types::rfc3339(UNIX_EPOCH + Duration::from_micros(time))
+    basic_agent_types::rfc3339(UNIX_EPOCH + Duration::from_micros(time))
+}
+
+/// A string without its quotes, or any other value as JSON.
+fn text(value: &Value) -> String {
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned)
 }

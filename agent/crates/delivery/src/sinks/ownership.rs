@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use basic_agent_cluster::owner;
+use basic_agent_cluster::records::Table;
 use basic_agent_config::sink::{SinkSettings, SinkSource};
-use basic_agent_control::owner;
-use basic_agent_control::records::Table;
 use basic_membership::MemberState;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basic_agent_api_types::sinks::SinkFormat;
+use basic_agent_cluster::instrumentation::spans;
+use basic_agent_cluster::outbound::{Url, escape};
 use basic_agent_config::sink::SinkSettings;
-use basic_agent_control::instrumentation::spans;
-use basic_agent_http::{Url, escape};
+use basic_agent_types::sinks::SinkFormat;
 use bytes::Bytes;
 use http::Method;
 use minijinja::value::{Serde, ValueKind};

@@ -1,9 +1,9 @@
 //! JobFirst's `ServiceSyncTask`: data that a client hands to a sink. Each target has its own record and job.
 
-use basic_agent_api_types::sinks::{
+use basic_agent_cluster::records::{Batch, RecordError};
+use basic_agent_types::sinks::{
     ServiceSyncTask, ServiceTaskStatus, ServiceTaskTarget, SinkMode, is_name,
 };
-use basic_agent_control::records::{Batch, RecordError};
 use basic_sync::protocol::Condition;
 use serde::{Deserialize, Serialize};
 use serde_json::json;

@@ -3,16 +3,15 @@
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use basic_agent_cluster::instrumentation::spans;
 use basic_agent_config::sink::{SinkSettings, SinkSource};
-use basic_agent_control::instrumentation::spans;
-use basic_sql::{Database, RowChange, RowChanges, TableCursor, TableReader};
+use basic_rows::{Database, RowChange, RowChanges, TableCursor, TableReader};
 use basic_sync::model::{self, Collection, Key, VersionVector};
 use basic_sync::net::{Changes, Handle};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::event::text;
-use super::{Fields, Result, SinkError, digest, now};
+use super::{Fields, Result, SinkError, digest, now, text};
 
 /// The second part of a deletion's version. A deletion wins over every update of the row that it removes.
 pub(super) const DELETED: u64 = u64::MAX;

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_api_types::sinks::{SinkState, SinkStatus};
-use basic_agent_api_types::tasks::statistics::Statistics;
+use basic_agent_cluster::instrumentation::{Encoder, Monitored};
 use basic_agent_config::sink::SinkSettings;
-use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_agent_types::finding::{Finding, Kind};
+use basic_agent_types::sinks::{SinkState, SinkStatus};
+use basic_agent_types::tasks::statistics::Statistics;
 
 use super::ownership::{Offers, STANDBY};
 use super::store::{PROGRESS, Progress, STATUS, VERIFICATION};

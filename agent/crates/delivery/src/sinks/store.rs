@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basic_agent_api_types::sinks::DeadLetter;
-use basic_agent_control::records::{Batch, RecordError, Records, Table};
+use basic_agent_cluster::records::{Batch, RecordError, Records, Table};
+use basic_agent_types::sinks::DeadLetter;
 use basic_sync::model::document::Action;
 use basic_sync::model::{Collection, Key};
 use basic_sync::net::Handle;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use basic_agent_cluster::instrumentation::spans::DeliveryTracer;
+use basic_agent_cluster::outbound::retry::{Failure, RetryPolicy};
+use basic_agent_cluster::outbound::{Client, Error, RequestBuilder, Url};
 use basic_agent_config::sink::SinkSettings;
-use basic_agent_control::instrumentation::spans::DeliveryTracer;
-use basic_agent_http::retry::{Failure, RetryPolicy};
-use basic_agent_http::{Client, Error, RequestBuilder, Url};
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;

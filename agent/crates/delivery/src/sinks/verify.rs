@@ -2,16 +2,16 @@
 
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::sinks::{SinkDifference, SinkReport, SinkVerdict, SinkVerification};
+use basic_agent_cluster::operations::Actor;
 use basic_agent_config::sink::SinkSource;
-use basic_agent_control::operations::Actor;
+use basic_agent_types::sinks::{SinkDifference, SinkReport, SinkVerdict, SinkVerification};
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::event::{Transition, is_soft_deleted, text};
+use super::event::{Transition, is_soft_deleted};
 use super::store::{JOBS, Job, RETENTION, STATUS, VERIFICATION, Work};
-use super::{Result, Sink, SinkError, Sinks, micros, now, rfc3339};
+use super::{Result, Sink, SinkError, Sinks, micros, now, rfc3339, text};
 
 const DIFFERENCES_MAX: usize = 1000;
 const VALUE_CHARS_MAX: usize = 200;

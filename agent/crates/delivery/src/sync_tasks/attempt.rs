@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::tasks::Status;
-use basic_agent_http::retry::{Failure, RetryPolicy, jitter};
+use basic_agent_cluster::outbound::retry::{Failure, RetryPolicy, jitter};
+use basic_agent_types::tasks::Status;
 use basic_sync::model::document::{Action, Revision};
 use basic_sync::model::{Dot, Key, Timestamp, Version};
 use basic_sync::net::WriteError;
@@ -16,10 +16,10 @@ use basic_sync::protocol::{Condition, Operation, WriteRefused};
 use tracing::{info, warn};
 
 use super::confirm;
-use super::handle::Shared;
 use super::record::{Record, moment};
+use super::shared::Shared;
 use super::table::{Id, Job};
-use basic_agent_control::records::{Batch, RecordError, System};
+use basic_agent_cluster::records::{Batch, RecordError, System};
 
 /// Maximum retry backoff, before jitter.
 const DELAY_MAX: Duration = Duration::from_secs(300);

@@ -2,17 +2,17 @@
 
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::tasks::TargetStatus;
-use basic_agent_http::retry::Failure;
+use basic_agent_cluster::outbound::retry::Failure;
+use basic_agent_types::tasks::TargetStatus;
 use basic_membership::NodeId;
 use basic_os::backoff::Backoff;
 use basic_sync::model::Dot;
 use basic_sync::protocol::Status;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::handle::Shared;
 use super::progress::{self, Known, Progress};
 use super::record::{Record, moment};
+use super::shared::Shared;
 
 /// Delay before the first status refresh. It doubles until it reaches the replica's own reporting
 /// interval.

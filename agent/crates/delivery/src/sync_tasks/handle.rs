@@ -1,17 +1,17 @@
 //! The entry point: validates, stores, queues and lists tasks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use basic_agent_api_types::tasks::statistics::Statistics;
-use basic_agent_api_types::tasks::{Counts, Status, Target, TaskView, Told};
-use basic_membership::{Cluster, NodeId};
+use basic_agent_types::tasks::statistics::Statistics;
+use basic_agent_types::tasks::{Counts, Status, Target, TaskView, Told};
+use basic_membership::Cluster;
 use basic_sync::model::document::Merge;
 use basic_sync::net::{Handle, WriteError};
 use basic_sync::protocol::{Condition, WriteRefused};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::info;
 
@@ -19,29 +19,17 @@ use super::attempt;
 use super::record::{Record, moment};
 use super::refusal::SubmitError;
 use super::runner;
+use super::shared::Shared;
 use super::table::{FINISHED_MAX, TaskTable};
 use super::targets;
 use super::task::{Task, new_id};
-use basic_agent_config::{CollectionSettings, Config, SyncConfig};
-use basic_agent_control::records::{Batch, RecordError, Records, System};
+use basic_agent_cluster::instrumentation::TaskFigures;
+use basic_agent_cluster::records::{Batch, RecordError, Records, System};
+use basic_agent_config::Config;
 
 /// The tasks of this agent. Clones share them.
 #[derive(Clone)]
 pub struct SyncTasks(pub(super) Arc<Shared>);
-
-/// State shared by the handle and the workers.
-pub(super) struct Shared {
-    pub(super) records: Records,
-    pub(super) replica: Handle,
-    pub(super) cluster: Cluster,
-    pub(super) own: NodeId,
-    pub(super) config: SyncConfig,
-    collections: BTreeMap<String, CollectionSettings>,
-    pub(super) began: Instant,
-    table: Mutex<TaskTable>,
-    /// Wakes the dispatcher when a task may be ready.
-    pub(super) wake: Notify,
-}
 
 /// The result of an accepted request.
 #[derive(Debug, Clone, PartialEq)]
@@ -128,23 +116,9 @@ impl SyncTasks {
     pub fn list(&self, status: Option<Status>, limit: usize) -> Vec<TaskView> {
         self.0.table().list(status, limit)
     }
-
-    /// Statistics of this node's tasks since the agent started.
-    pub fn statistics(&self) -> Statistics {
-        self.0.table().statistics()
-    }
-
-    /// The current task counts.
-    pub fn counts(&self) -> Counts {
-        self.0.table().counts()
-    }
 }
 
 impl Shared {
-    pub(super) fn table(&self) -> MutexGuard<'_, TaskTable> {
-        self.table.lock()
-    }
-
     async fn submit(&self, task: Task) -> Result<Submitted, SubmitError> {
         let id = match &task.id {
             Some(id) => id.clone(),
@@ -307,4 +281,14 @@ fn fresh_id() -> Result<String, SubmitError> {
         u64::try_from(since.as_millis()).unwrap_or_default(),
         random,
     ))
+}
+
+impl TaskFigures for SyncTasks {
+    fn statistics(&self) -> Statistics {
+        self.0.table().statistics()
+    }
+
+    fn counts(&self) -> Counts {
+        self.0.table().counts()
+    }
 }

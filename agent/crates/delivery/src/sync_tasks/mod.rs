@@ -9,7 +9,7 @@
 //!   target. [`table`]: the task table. These are pure.
 //! - [`record`]: the stored and displayed form. [`handle`]: submit and list. `refusal`: errors. `targets`: target
 //!   selection.
-//! - `runner`, `attempt`, `confirm`: execution. `takeover`: tasks of removed nodes.
+//! - `runner`, `attempt`, `confirm`: execution. `takeover`: tasks of removed nodes. `shared`: their common state.
 //!
 //! **Guarantees.** A task accepted with 202 survives `kill -9`. Its data is staged in `agent.task-data` until one
 //! commit writes the document and updates the task's record. It therefore takes effect exactly once, and the agent
@@ -32,6 +32,7 @@ pub mod queue;
 pub mod record;
 mod refusal;
 mod runner;
+mod shared;
 pub mod table;
 mod takeover;
 mod targets;

@@ -4,7 +4,7 @@
 
 use std::time::SystemTime;
 
-use basic_agent_api_types::tasks::Told;
+use basic_agent_types::tasks::Told;
 use serde::{Deserialize, Serialize};
 
 /// A task's stored record.

@@ -2,7 +2,7 @@
 
 use super::queue::Full;
 use super::task::TaskError;
-use basic_agent_control::records::RecordError;
+use basic_agent_cluster::records::RecordError;
 
 /// A task was rejected. Nothing has changed, unless the store's error says that the outcome is
 /// unknown.

@@ -10,11 +10,11 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::attempt;
-use super::handle::Shared;
 use super::record::Record;
+use super::shared::Shared;
 use super::table::TaskTable;
 use super::takeover;
-use basic_agent_control::records::{RecordError, Records, System};
+use basic_agent_cluster::records::{RecordError, Records, System};
 
 /// Loads this node's tasks from the store into the table. Returns the number of unfinished ones.
 pub(super) fn find(

@@ -10,8 +10,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_api_types::tasks::statistics::Statistics;
-use basic_agent_api_types::tasks::{Counts, Status, Target, TargetStatus, TaskView};
+use basic_agent_types::tasks::statistics::Statistics;
+use basic_agent_types::tasks::{Counts, Status, Target, TargetStatus, TaskView};
 use basic_sync::model::{Dot, Key};
 
 use super::queue::{Full, Queue};

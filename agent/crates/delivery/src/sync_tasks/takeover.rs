@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::tasks::Status;
+use basic_agent_types::tasks::Status;
 use basic_membership::{Cluster, Member, MemberState, NodeId};
 use basic_os::pace;
 use basic_sync::model::document::Revision;
@@ -24,10 +24,10 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use super::attempt;
-use super::handle::Shared;
 use super::progress::Known;
 use super::record::{Record, moment};
-use basic_agent_control::records::{Batch, RecordError, System};
+use super::shared::Shared;
+use basic_agent_cluster::records::{Batch, RecordError, System};
 
 /// How often to check for removed nodes.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

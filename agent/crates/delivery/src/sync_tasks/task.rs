@@ -10,7 +10,7 @@
 //! generated key. (Per-node auto-increment ids collide; such data should use its `uuid` as `id`.) If that key is a
 //! Go zero value, a `uuid` or else a `TYPE_id` that is set takes its place.
 
-use basic_agent_api_types::tasks::ClusterSyncTask;
+use basic_agent_types::tasks::ClusterSyncTask;
 use basic_sync::model::document::canonical_json;
 use basic_sync::model::{Collection, InvalidName, Key};
 use bytes::Bytes;

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use basic_agent_config::Config;
 use basic_agent_config::Installation;
-use basic_agent_host::signals::Validity;
-use basic_agent_inspect::names;
-use basic_agent_inspect::roots::{entries, matching};
+use basic_os::host::listing::{entries, matching};
+use basic_os::host::names;
+use basic_os::host::signals::Validity;
 use basic_os::paths::{self, if_present};
 use basic_os::program::{Failure, Program};
 use serde::{Deserialize, Serialize};

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
-use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_control::conditions::Observer;
-use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_agent_control::rpc;
-use basic_agent_host::signals::Validity;
-use basic_agent_peer::Connector;
+use basic_agent_cluster::conditions::Observer;
+use basic_agent_cluster::instrumentation::{Encoder, Monitored};
+use basic_agent_cluster::rpc;
+use basic_agent_types::candidacy::{ConditionKind, NodeCondition};
+use basic_agent_types::finding::{Finding, Kind};
+use basic_os::host::signals::Validity;
 use basic_os::unit::SAFETY_POLL;
+use basic_peer::Connector;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -101,7 +101,7 @@ impl Comparison {
             let members = self.parts.conditions.cluster().members();
             for member in members
                 .iter()
-                .filter(|it| [node, &verdict.reference].contains(&it.id.as_str()))
+                .filter(|member| [node, &verdict.reference].contains(&member.id.as_str()))
             {
                 match self
                     .parts

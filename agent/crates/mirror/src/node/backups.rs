@@ -5,8 +5,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_backup::mirror::{Destination, Keeper};
-use futures_util::future::BoxFuture;
+use async_trait::async_trait;
+use basic_agent_cluster::backups::archive::{Destination, Keeper};
 use tokio::time::{sleep, timeout};
 
 use super::Mirror;
@@ -21,22 +21,9 @@ const INTERVAL_MAX: Duration = Duration::from_secs(3600);
 /// Withdraws the report of a failure when this node no longer stores backups.
 struct Duty<'a>(&'a Mirror);
 
+#[async_trait]
 impl Keeper for Mirror {
-    fn keep(self: Arc<Self>, destination: Destination<'_>) -> BoxFuture<'_, Infallible> {
-        Box::pin(self.keep_stored(destination))
-    }
-
-    fn first_attempt(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {
-            if self.is_on() {
-                self.backup_attempted.wait().await;
-            }
-        })
-    }
-}
-
-impl Mirror {
-    async fn keep_stored(self: Arc<Self>, destination: Destination<'_>) -> Infallible {
+    async fn keep(self: Arc<Self>, destination: &dyn Destination) -> Infallible {
         let _duty = Duty(&self);
         let mut stored = None;
         let mut has_failed = false;
@@ -48,7 +35,8 @@ impl Mirror {
             let storing = async {
                 let archive = destination.enter().await?;
                 let blueprint = self.blueprint().await.map_err(io::Error::other)?;
-                crate::archive::put(&archive, &self.store, blueprint, destination.retention()).await
+                crate::archive::put(&*archive, &self.store, blueprint, destination.retention())
+                    .await
             };
             let failure = storing.await.err().map(|error| error.to_string());
             tracing::debug!(failure, "attempted to store the mirror");
@@ -61,6 +49,14 @@ impl Mirror {
         }
     }
 
+    async fn first_attempt(&self) {
+        if self.is_on() {
+            self.backup_attempted.wait().await;
+        }
+    }
+}
+
+impl Mirror {
     /// Waits until the mirror is on, and this host has a snapshot with another index. Returns that index.
     async fn snapshot_after(&self, known: Option<Blob>) -> Blob {
         let mut own = self.own.subscribe();

@@ -1,6 +1,6 @@
 //! Signals changes in a set of directories.
 //!
-//! The signals of `basic_agent_host` do not suffice for a copy. It also needs the writes to a file that stays open, the
+//! The signals of `basic_os::host` do not suffice for a copy. It also needs the writes to a file that stays open, the
 //! modes of directories, and a filter by the whole path, because replicated data may lie among the code.
 
 use std::collections::HashMap;

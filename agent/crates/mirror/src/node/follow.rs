@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_api_types::candidacy::ConditionKind;
+use basic_agent_types::candidacy::ConditionKind;
 use basic_membership::AnnouncedState;
 use tokio::time::timeout;
 use tracing::{info, warn};

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, process};
 
-use basic_agent_inspect::roots::entries;
+use basic_os::host::listing::entries;
 use basic_os::paths;
 use basic_os::program::Program;
 use basic_os::unit::systemctl;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::candidacy::ConditionKind;
+use basic_agent_types::candidacy::ConditionKind;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
@@ -196,7 +196,7 @@ impl Mirror {
             state.current(),
             index,
             self.node(),
-            basic_agent_api_types::millis(SystemTime::now()),
+            basic_agent_types::millis(SystemTime::now()),
             self.deployment()?,
         ))
     }

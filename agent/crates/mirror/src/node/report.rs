@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use basic_agent_api_types::candidacy::{ConditionKind, NodeCondition};
-use basic_agent_api_types::finding::{Finding, Kind};
+use basic_agent_types::candidacy::{ConditionKind, NodeCondition};
+use basic_agent_types::finding::{Finding, Kind};
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot::{Head, Listing};
@@ -87,7 +87,10 @@ pub(super) fn holder_of_withheld(reports: &Reports, node: &str) -> Option<String
     let own = reports.get(node).filter(|own| own.role == Role::Writer)?;
     let head = own.head.as_ref()?;
     let author = reports.get(&head.node)?;
-    let latest = author.head.as_ref().filter(|it| it.includes(head))?;
+    let latest = author
+        .head
+        .as_ref()
+        .filter(|latest| latest.includes(head))?;
     let has_more = author.is_outstanding || latest != head;
     (author.role == Role::FormerWriter && has_more).then(|| head.node.clone())
 }
@@ -96,8 +99,8 @@ pub(super) fn holder_of_withheld(reports: &Reports, node: &str) -> Option<String
 pub(super) fn standby_with_withheld(reports: &Reports, now: u64) -> Option<String> {
     reports
         .iter()
-        .filter(|(_, it)| it.role == Role::Standby && it.withheld_until > Some(now))
-        .max_by_key(|(_, it)| it.withheld_until)
+        .filter(|(_, report)| report.role == Role::Standby && report.withheld_until > Some(now))
+        .max_by_key(|(_, report)| report.withheld_until)
         .map(|(node, _)| node.clone())
 }
 

@@ -10,10 +10,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_agent_cluster::rpc;
 use basic_agent_config::WITNESS_LABEL;
-use basic_agent_control::rpc;
-use basic_agent_peer::Connector;
 use basic_membership::{Member, MemberState};
+use basic_peer::Connector;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;

@@ -7,8 +7,8 @@ use std::io::{self, Read, Seek};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use basic_agent_peer::framing::{read_frame, write_frame};
-use basic_agent_peer::{Connector, Incoming, PeerStream, Protocol};
+use basic_peer::framing::{read_frame, write_frame};
+use basic_peer::{Connector, Incoming, PeerStream, Protocol};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;

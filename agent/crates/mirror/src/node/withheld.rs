@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::candidacy::{ConditionKind, Duty, NodeCondition, Rank, candidacy};
-use basic_agent_api_types::millis;
+use basic_agent_types::candidacy::{ConditionKind, Duty, NodeCondition, Rank, candidacy};
+use basic_agent_types::millis;
 use tokio::time::sleep;
 use tracing::{info, warn};
 

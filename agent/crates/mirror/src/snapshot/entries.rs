@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::index::Entry;
+use super::entry::Entry;
 
 /// In the order of the paths, so a directory comes before its content. A tree would need twice the memory.
 #[derive(Debug, Default, PartialEq)]

@@ -8,8 +8,8 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek as _};
 use std::path::{Path, PathBuf};
 
-use basic_agent_compose::Compose;
-use basic_agent_compose::engine::Engine;
+use basic_agent_app::compose::Compose;
+use basic_agent_app::compose::engine::Engine;
 use serde::{Deserialize, Serialize};
 
 use super::{Batch, Blob, Store, disk};

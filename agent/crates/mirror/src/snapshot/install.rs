@@ -14,7 +14,7 @@ use basic_os::atomic::directory_of;
 use basic_os::paths;
 
 use super::entries::Entries;
-use super::index::Entry;
+use super::entry::Entry;
 use super::merge::{self, Change, OwnChanges};
 use super::store::CONFLICT;
 use super::write::{Accounts, write};
@@ -222,7 +222,7 @@ fn save(store: &Store, changes: &[Change<'_>], is_conflict: bool) -> Result<Opti
     }
     let mut directory = store.directory().join(format!(
         "saved/{}",
-        basic_agent_api_types::millis(SystemTime::now())
+        basic_agent_types::millis(SystemTime::now())
     ));
     if is_conflict && !own.iter().all(|(path, _)| merge::is_of_git(path)) {
         directory.set_extension(CONFLICT);

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Index;
 use super::entries::Entries;
-use super::index::Entry;
+use super::entry::Entry;
 
 const NAMED_MAX: usize = 10;
 

@@ -8,6 +8,7 @@
 
 mod disk;
 mod entries;
+mod entry;
 mod history;
 mod images;
 mod index;
@@ -22,11 +23,12 @@ mod store;
 mod tests;
 mod write;
 
+pub use entry::Owner;
 pub use history::Head;
 pub(crate) use history::State;
 pub use images::Images;
 pub(crate) use images::image_versions;
-pub use index::{Index, Owner};
+pub use index::Index;
 pub(crate) use install::install;
 pub use install::{Overlay, overlay};
 pub use merge::Listing;

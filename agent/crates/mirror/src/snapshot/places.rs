@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use basic_agent_compose::Compose;
+use basic_agent_app::compose::Compose;
 use basic_agent_config::{Config, Installation};
-use basic_agent_inspect::names;
-use basic_agent_inspect::roots::matching;
-use basic_agent_inspect::site::configuration::Configuration;
-use basic_agent_inspect::site::renewal::Renewal;
-use basic_agent_inspect::site::server::WebServer;
+use basic_agent_site::configuration::Configuration;
+use basic_agent_site::renewal::Renewal;
+use basic_agent_site::server::WebServer;
+use basic_os::host::listing::matching;
+use basic_os::host::names;
 use basic_os::paths::{self, Intent, if_present};
 
 use super::images::{Images, ask_engine};
@@ -499,7 +499,7 @@ pub(super) fn project_of(path: &Path) -> &Path {
 /// The app's own directory in `/etc` around one of its settings files. It may read any other file there, now or later.
 pub(super) fn settings_directory_of(file: &Path) -> Option<&Path> {
     let mut above = file.ancestors().skip(1);
-    let directory = above.find(|it| it.parent() == Some(Path::new("/etc")))?;
+    let directory = above.find(|ancestor| ancestor.parent() == Some(Path::new("/etc")))?;
     let name = names::file_name(directory);
     let is_shared = SHARED_SETTINGS.iter().any(|start| name.starts_with(start));
     (!is_shared && !is_hosts(directory)).then_some(directory)

@@ -10,14 +10,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use basic_agent_host::mounts::Mounts;
 use basic_os::account::Names;
 use basic_os::atomic::{self, directory_of};
+use basic_os::host::mounts::Mounts;
 use basic_os::paths::{Directory, if_present};
 use rustix::fs::OFlags;
 
 use super::entries::Unsorted;
-use super::index::{Content, Entry, Name};
+use super::entry::{Content, Entry, Name};
 use super::{Batch, Blob, Digest, Index, Owner, Scope, Store, disk, is_output};
 use crate::error::{Error, Result, about};
 
@@ -154,7 +154,7 @@ impl<'a> Scanner<'a> {
             batch: Batch::new(store)?,
             known: Known::new(cached.unwrap_or_default()),
             stamps: Vec::new(),
-            began: (basic_agent_api_types::millis(SystemTime::now()) / 1000).cast_signed(),
+            began: (basic_agent_types::millis(SystemTime::now()) / 1000).cast_signed(),
             users: Names::users(),
             groups: Names::groups(),
             owners: HashMap::new(),

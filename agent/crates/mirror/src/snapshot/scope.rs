@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-use basic_agent_inspect::site::server::WebServer;
+use basic_agent_site::server::WebServer;
 use serde::{Deserialize, Serialize};
 
+/// The name under which a file is written. It is fixed, so that crashes leave at most one in a directory, and the next attempt removes that.
+pub(super) const TEMPORARY: &str = ".basic-agent-mirror";
 /// The host's own trees. No setting and no snapshot can bring them, or a directory above them, into the mirror.
 const HOSTS_TREES: &[&str] = &[
     "/boot",
@@ -147,7 +149,7 @@ pub(super) fn is_hosts(root: &Path) -> bool {
 /// Whether a program makes it anew wherever it runs. Directories named `cache` or `log` are not among these, because
 /// libraries have such names too, and a wrong guess would lose their code.
 pub(super) fn is_disposable(name: &OsStr) -> bool {
-    name == "__pycache__" || name.to_string_lossy().starts_with(super::write::TEMPORARY)
+    name == "__pycache__" || name.to_string_lossy().starts_with(TEMPORARY)
 }
 
 /// Whether a file is a log or the like, which a scan leaves out. A directory with such a name may hold code.

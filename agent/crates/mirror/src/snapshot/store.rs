@@ -210,7 +210,7 @@ impl Store {
             }
         }
         let is_used = |path: &Path| {
-            let name = basic_agent_inspect::names::file_name(path);
+            let name = basic_os::host::names::file_name(path);
             name.ends_with(CONFLICT)
                 || Digest::try_from(name.to_owned()).is_ok_and(|digest| used.contains(&digest))
         };

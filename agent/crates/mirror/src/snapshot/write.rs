@@ -20,13 +20,11 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use super::entries::Entries;
-use super::index::{Content, Entry};
+use super::entry::{Content, Entry};
 use super::merge::Change;
+use super::scope::TEMPORARY;
 use super::{Owner, Store, disk, scope};
 use crate::error::{Error, Result, about};
-
-/// A fixed name, so that crashes leave at most one in a directory, and the next attempt removes that.
-pub(super) const TEMPORARY: &str = ".basic-agent-mirror";
 
 /// This host's numbers for the owners in some changes.
 pub(super) struct Accounts(BTreeMap<Owner, paths::Owner>);

@@ -1,8 +1,8 @@
 //! Lists what is monitored. The findings' descriptions come from the manual, so the two cannot differ.
 
-use basic_agent_api_types::alerts::AlertRuleStatus;
-use basic_agent_api_types::finding::Kind;
 use basic_agent_config::AlertsConfig;
+use basic_agent_types::alerts::AlertRuleStatus;
+use basic_agent_types::finding::Kind;
 
 use super::rules::Rule;
 use super::thresholds;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use basic_agent_cluster::outbound::Error;
+use basic_agent_cluster::outbound::retry::Failure;
 use basic_agent_config::{HostPort, HttpsConfig, Mailing, Printable};
-use basic_agent_http::Error;
-use basic_agent_http::retry::Failure;
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::extension::ClientId;

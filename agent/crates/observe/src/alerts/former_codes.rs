@@ -3,8 +3,8 @@
 //! Nodes therefore exchange both under the former code, with the kind beside it, and the receiving node restores
 //! the kind. So either version lists a problem once, whichever versions report it.
 
-use basic_agent_api_types::alerts::Alert;
-use basic_agent_api_types::finding::{Finding, Kind};
+use basic_agent_types::alerts::Alert;
+use basic_agent_types::finding::{Finding, Kind};
 
 use super::rules::identity;
 

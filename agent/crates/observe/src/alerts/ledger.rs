@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::alerts::{Alert, AlertList, AlertState};
-use basic_agent_api_types::finding::Severity;
+use basic_agent_types::alerts::{Alert, AlertList, AlertState};
+use basic_agent_types::finding::Severity;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::rules::identity;
@@ -164,9 +164,9 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
-    use basic_agent_api_types::alerts::AlertState::{Firing, Pending, Resolved};
-    use basic_agent_api_types::finding::{Finding, Kind};
-    use basic_agent_api_types::series::UnreachableNode;
+    use basic_agent_types::alerts::AlertState::{Firing, Pending, Resolved};
+    use basic_agent_types::finding::{Finding, Kind};
+    use basic_agent_types::series::UnreachableNode;
 
     use super::super::rules::alert;
     use super::*;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use basic_agent_api_types::alerts::{Alert, ClusterFinding, Silence};
-use basic_agent_api_types::finding::Finding;
+use basic_agent_types::alerts::{Alert, ClusterFinding, Silence};
+use basic_agent_types::finding::Finding;
 
 use super::rules::locate;
 use super::silences;

@@ -5,12 +5,12 @@
 use std::time::{Duration, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use basic_agent_api_types::alerts::{Alert, AlertState};
-use basic_agent_api_types::{millis, rfc3339};
+use basic_agent_cluster::outbound::retry::Failure;
+use basic_agent_cluster::outbound::{Client, Error, Url};
 use basic_agent_config::WebFormat::{self, Alertmanager, DingTalk, Feishu, Slack, WeCom, Webhook};
 use basic_agent_config::{Destination, Printable, PrivateUrl, Receiver};
-use basic_agent_http::retry::Failure;
-use basic_agent_http::{Client, Error, Url};
+use basic_agent_types::alerts::{Alert, AlertState};
+use basic_agent_types::{millis, rfc3339};
 use ring::hmac;
 use serde_json::{Value, json};
 
@@ -292,7 +292,7 @@ fn robot_outcome(response: &[u8], [code_key, message_key]: [&str; 2]) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use basic_agent_api_types::finding::{Finding, Kind};
+    use basic_agent_types::finding::{Finding, Kind};
 
     use super::super::rules::alert;
     use super::*;

@@ -23,15 +23,15 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Instant;
 
-use basic_agent_api_types::alerts::{
+use basic_agent_cluster::instrumentation::{Encoder, Monitored};
+use basic_agent_cluster::operations::AuditLog;
+use basic_agent_cluster::records::Records;
+use basic_agent_cluster::rpc::Rpc;
+use basic_agent_config::{AlertsConfig, Config};
+use basic_agent_types::alerts::{
     Alert, AlertList, AlertReceiverStatus, AlertRules, AlertState, ClusterFindings,
 };
-use basic_agent_api_types::finding::{Finding, Kind, Severity};
-use basic_agent_config::{AlertsConfig, Config};
-use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_agent_control::operations::AuditLog;
-use basic_agent_control::records::Records;
-use basic_agent_control::rpc::Rpc;
+use basic_agent_types::finding::{Finding, Kind, Severity};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::alerts::{AlertList, AlertReceiverStatus};
+use basic_agent_cluster::outbound::retry::{Failure, RetryPolicy};
+use basic_agent_cluster::owner;
+use basic_agent_cluster::records::{RecordError, Records, Table};
 use basic_agent_config::{Destination, Receiver, WebFormat};
-use basic_agent_control::owner;
-use basic_agent_control::records::{RecordError, Records, Table};
-use basic_agent_http::retry::{Failure, RetryPolicy};
+use basic_agent_types::alerts::{AlertList, AlertReceiverStatus};
 use futures_util::future::join_all;
 use tracing::{debug, info, warn};
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_api_types::alerts::{Alert, AlertState};
-use basic_agent_api_types::finding::{Finding, Kind, Severity};
-use basic_agent_api_types::rfc3339;
 use basic_agent_config::{AlertsConfig, Printable};
+use basic_agent_types::alerts::{Alert, AlertState};
+use basic_agent_types::finding::{Finding, Kind, Severity};
+use basic_agent_types::rfc3339;
 use serde::Serialize;
 
 use super::{ALERTS_MAX, former_codes};

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::alerts::{Alert, NewSilence, Silence};
-use basic_agent_api_types::audit::AuditEntry;
-use basic_agent_api_types::finding::Kind;
-use basic_agent_api_types::rfc3339;
+use basic_agent_cluster::operations::{Actor, AuditLog};
+use basic_agent_cluster::records::{Batch, RecordError, Records, Table};
 use basic_agent_config::durations::parse_duration;
-use basic_agent_control::operations::{Actor, AuditLog};
-use basic_agent_control::records::{Batch, RecordError, Records, Table};
+use basic_agent_types::alerts::{Alert, NewSilence, Silence};
+use basic_agent_types::audit::AuditEntry;
+use basic_agent_types::finding::Kind;
+use basic_agent_types::rfc3339;
 use basic_membership::NodeId;
 use serde_json::json;
 

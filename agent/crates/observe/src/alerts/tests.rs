@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::alerts::AlertState::{self, Firing, Pending, Resolved};
-use basic_agent_api_types::alerts::{Alert, AlertList, Silence};
-use basic_agent_api_types::finding::Kind::{self, DatabaseConnection, DatabaseDrift};
-use basic_agent_api_types::finding::{Finding, Severity};
 use basic_agent_config::{AlertRule, AlertsConfig, Config, Sources};
+use basic_agent_types::alerts::AlertState::{self, Firing, Pending, Resolved};
+use basic_agent_types::alerts::{Alert, AlertList, Silence};
+use basic_agent_types::finding::Kind::{self, DatabaseConnection, DatabaseDrift};
+use basic_agent_types::finding::{Finding, Severity};
 use serde_json::{from_value, json};
 
 use super::ledger::Ledger;

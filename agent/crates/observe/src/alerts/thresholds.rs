@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use basic_agent_api_types::finding::{Finding, Severity};
 use basic_agent_config::AlertRule;
+use basic_agent_types::finding::{Finding, Severity};
 
 /// The period over which a counter's rate is taken.
 const RATE_WINDOW: Duration = Duration::from_secs(60);

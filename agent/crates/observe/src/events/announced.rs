@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use basic_agent_api_types::event_kind::Kind;
+use basic_agent_types::event_kind::Kind;
 use basic_membership::{Member, MemberState, Metadata, NodeId};
 
 use super::record::{Cause, CauseCode, Fact, text};

@@ -10,8 +10,8 @@ use std::time::SystemTime;
 use serde_json::Value;
 
 use super::record::{Cause, CauseCode, Decision, Fact, Record, text};
-use basic_agent_api_types::audit::AuditEntry;
-use basic_agent_api_types::event_kind::Kind;
+use basic_agent_types::audit::AuditEntry;
+use basic_agent_types::event_kind::Kind;
 
 /// Maximum number of decisions remembered as already reported. More than the audit log retains.
 const REPORTED_MAX: usize = 20_000;

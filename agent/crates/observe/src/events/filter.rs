@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use basic_agent_api_types::event_kind::Kind;
+use basic_agent_types::event_kind::Kind;
 use basic_membership::NodeId;
 
 use super::record::Record;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use basic_agent_api_types::event_kind::Kind;
+use basic_agent_types::event_kind::Kind;
 use basic_membership::{Identity, NodeId};
 
 use super::record::{Cause, CauseCode, Decision, Fact, Record, text};
-use basic_agent_control::operations::Action;
+use basic_agent_cluster::operations::Action;
 
 /// Why an agent stops.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Writes one structured log line per event.
 
-use basic_agent_api_types::event_kind::Kind;
+use basic_agent_types::event_kind::Kind;
 use tracing::{debug, error, info, warn};
 
 use super::record::Record;

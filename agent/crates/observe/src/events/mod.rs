@@ -32,9 +32,9 @@ use std::time::{Duration, SystemTime};
 
 use basic_membership::{Cluster, Identity, NodeId};
 
-use basic_agent_api_types::event_kind::Kind;
+use basic_agent_cluster::records::Records;
 use basic_agent_config::EventsConfig;
-use basic_agent_control::records::Records;
+use basic_agent_types::event_kind::Kind;
 use decisions::Decisions;
 
 pub use filter::Filter;

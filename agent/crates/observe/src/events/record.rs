@@ -9,7 +9,7 @@ use std::num::ParseIntError;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::event_kind::Kind;
+use basic_agent_types::event_kind::Kind;
 use basic_membership::{Incarnation, MemberState, NodeId};
 use serde::{Deserialize, Serialize};
 

@@ -2,8 +2,8 @@
 
 use std::time::SystemTime;
 
-use basic_agent_api_types::audit::AuditEntry;
-use basic_agent_api_types::event_kind::Kind;
+use basic_agent_types::audit::AuditEntry;
+use basic_agent_types::event_kind::Kind;
 use basic_membership::{Cluster, EventStream, Lagged, MemberState};
 use tokio::sync::watch;
 use tracing::warn;
@@ -13,8 +13,8 @@ use super::decisions::Decisions;
 use super::record::{Cause, CauseCode, Fact};
 use super::servers::Verdicts;
 use super::{Events, transition};
-use basic_agent_control::records::{RecordError, Records, System};
-use basic_agent_control::servers::Verdict;
+use basic_agent_cluster::records::{RecordError, Records, System};
+use basic_agent_cluster::servers::Verdict;
 
 /// Where the run before left off.
 pub(super) struct Start {

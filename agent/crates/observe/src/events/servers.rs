@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use basic_agent_api_types::event_kind::Kind;
+use basic_agent_types::event_kind::Kind;
 use basic_membership::NodeId;
 
 use super::record::{Cause, CauseCode, Fact, text};
-use basic_agent_control::servers::Verdict;
+use basic_agent_cluster::servers::Verdict;
 
 /// The last verdicts.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use basic_agent_api_types::event_kind::Kind;
+use basic_agent_types::event_kind::Kind;
 use basic_membership::{Event, EventKind, MemberState};
 
 use super::record::{Cause, CauseCode, Fact, millis, phi, text};

@@ -6,7 +6,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-use basic_agent_control::os::addresses::{is_missing, source_for};
+use basic_agent_cluster::os::addresses::{is_missing, source_for};
 use basic_membership::RosterEntry;
 use basic_os::{atomic, paths};
 

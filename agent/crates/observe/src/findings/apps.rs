@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::candidacy::AppCause;
+use basic_agent_types::candidacy::AppCause;
 use basic_balancer::probe::AppState;
 use basic_balancer::{Admission, EndpointSnapshot, Target};
 use basic_membership::{Hold, Member, MemberState};

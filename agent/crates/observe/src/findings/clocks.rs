@@ -6,8 +6,8 @@ use basic_membership::{ClockOffset, Member};
 use basic_sync::storage::DatedAhead;
 
 use super::{Facts, Finding, Kind, rfc3339};
-use basic_agent_control::checks;
-use basic_agent_control::clock::OwnClockAhead;
+use basic_agent_cluster::checks;
+use basic_agent_cluster::clock::OwnClockAhead;
 
 const NEXT_OWN: &str = "synchronise this machine's clock (NTP; `timedatectl` shows the state)";
 

@@ -1,6 +1,6 @@
 //! The problems that the nodes' databases report.
 
-use basic_sql::{Error, NodeReport, Report};
+use basic_database_types::{Error, NodeReport, Report};
 
 use super::apps::is_witness;
 use super::{Facts, Finding, Kind, Severity};
@@ -9,7 +9,7 @@ pub(super) fn findings(report: &Report) -> impl Iterator<Item = Finding> {
     report.nodes.iter().flat_map(|node| {
         node.problems
             .iter()
-            .filter(|problem| problem.code != basic_sql::Code::Hint)
+            .filter(|problem| problem.code != basic_database_types::Code::Hint)
             .map(move |problem| finding(node, problem))
     })
 }

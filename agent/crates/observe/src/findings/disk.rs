@@ -3,7 +3,7 @@
 use basic_sync::net::DiskFailure;
 
 use super::{Facts, Finding, Kind};
-use basic_agent_control::checks;
+use basic_agent_cluster::checks;
 
 /// Reports only the first of a stall, a write failure and low space, plus any corruption. A stalled
 /// disk gives no other information, and one that refused a write for lack of space is full whatever
@@ -92,7 +92,7 @@ mod tests {
 
     use super::super::fixture::{Fixture, now};
     use super::*;
-    use basic_agent_control::os::resources::DiskSpace;
+    use basic_agent_cluster::os::resources::DiskSpace;
 
     #[test]
     fn low_disk_space_is_a_warning_before_it_is_an_error() {

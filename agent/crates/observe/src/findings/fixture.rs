@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::audit::Order;
-use basic_agent_control::health::LocalHealth;
+use basic_agent_cluster::health::LocalHealth;
+use basic_agent_types::audit::Order;
 use basic_balancer::probe::AppState;
 use basic_balancer::{Admission, Endpoint, EndpointId, EndpointSnapshot, Target};
 use basic_membership::{
@@ -19,13 +19,13 @@ use basic_sync::storage::{DatedAhead, RosterLine};
 
 use super::{Facts, Finding, Kind};
 use crate::events::{EventId, HookStatus, JournalStatus};
+use basic_agent_cluster::clock::OwnClockAhead;
+use basic_agent_cluster::operations::TwoNodes;
+use basic_agent_cluster::os::resources::{DiskSpace, OpenFiles};
+use basic_agent_cluster::scrub::Scrubbed;
+use basic_agent_cluster::servers::Server;
 use basic_agent_config::{Config, Sources};
-use basic_agent_control::clock::OwnClockAhead;
-use basic_agent_control::operations::TwoNodes;
-use basic_agent_control::os::resources::{DiskSpace, OpenFiles};
-use basic_agent_control::scrub::Scrubbed;
-use basic_agent_control::servers::Server;
-use basic_agent_peer::StatisticsSnapshot;
+use basic_peer::StatisticsSnapshot;
 
 /// What n1 sees.
 pub(super) struct Fixture {

@@ -3,7 +3,7 @@
 //! Each feature reports on its subjects one by one. A full disk affects every directory on it, though, and a lost host
 //! every name of the site.
 
-use basic_agent_api_types::finding::{Finding, Kind};
+use basic_agent_types::finding::{Finding, Kind};
 
 /// How many of a group's other subjects its evidence names.
 const NAMED_MAX: usize = 50;

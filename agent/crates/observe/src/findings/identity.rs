@@ -90,7 +90,7 @@ mod tests {
 
     use super::super::fixture::{Fixture, now};
     use super::*;
-    use basic_agent_control::operations::TwoNodes;
+    use basic_agent_cluster::operations::TwoNodes;
 
     #[test]
     fn an_identity_conflict_is_reported_with_both_addresses_and_the_remedy() {

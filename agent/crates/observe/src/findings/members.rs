@@ -218,7 +218,7 @@ pub(super) fn order(facts: &Facts<'_>, id: &NodeId, decision: &str) -> String {
 mod tests {
     use super::super::fixture::{Fixture, now};
     use super::*;
-    use basic_agent_api_types::audit::Order;
+    use basic_agent_types::audit::Order;
 
     /// A fixture in which n2 has had this state and decision for `age`.
     fn fixture(state: MemberState, decision: &str, live: bool, age: Duration) -> Fixture {

@@ -26,9 +26,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::audit::Order;
-use basic_agent_api_types::finding::{Finding, Kind, Severity};
-use basic_agent_control::health::LocalHealth;
+use basic_agent_cluster::health::LocalHealth;
+use basic_agent_types::audit::Order;
+use basic_agent_types::finding::{Finding, Kind, Severity};
 use basic_balancer::EndpointSnapshot;
 use basic_membership::{AnnouncedState, Diagnostics, Member, NodeId, RosterEntry};
 use basic_sync::model::VersionVector;
@@ -39,14 +39,14 @@ use basic_sync::storage::{DatedAhead, RosterLine};
 pub(crate) use self::apps::excuse_updates;
 pub(crate) use self::grouping::group;
 use crate::events::{HookStatus, JournalStatus};
-use basic_agent_api_types::rfc3339;
+use basic_agent_cluster::clock::OwnClockAhead;
+use basic_agent_cluster::operations::TwoNodes;
+use basic_agent_cluster::os::resources::{DiskSpace, OpenFiles};
+use basic_agent_cluster::scrub::Scrubbed;
+use basic_agent_cluster::servers::Server;
 use basic_agent_config::Config;
-use basic_agent_control::clock::OwnClockAhead;
-use basic_agent_control::operations::TwoNodes;
-use basic_agent_control::os::resources::{DiskSpace, OpenFiles};
-use basic_agent_control::scrub::Scrubbed;
-use basic_agent_control::servers::Server;
-use basic_agent_peer::StatisticsSnapshot;
+use basic_agent_types::rfc3339;
+use basic_peer::StatisticsSnapshot;
 
 /// How long a node may take to start and find its peers before that is reported.
 const START_MAX: Duration = Duration::from_secs(10);
@@ -95,7 +95,7 @@ pub(super) struct Facts<'a> {
     pub(super) files: OpenFiles,
     pub(super) journal: &'a JournalStatus,
     pub(super) hooks: &'a [HookStatus],
-    pub(super) database: Option<&'a basic_sql::Report>,
+    pub(super) database: Option<&'a basic_database_types::Report>,
     pub(super) uptime: Duration,
     pub(super) now: SystemTime,
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use basic_agent_control::checks;
+use basic_agent_cluster::checks;
 use basic_membership::{Member, MemberState, NodeId, RejectReason, Rejection};
 use basic_sync::net::LinkStatus;
 

@@ -7,7 +7,7 @@ use basic_sync::net::LinkStatus;
 
 use super::{Facts, Finding, Kind, START_MAX};
 use crate::events::HookStatus;
-use basic_agent_control::checks;
+use basic_agent_cluster::checks;
 
 /// A gossip tick this late indicates an overloaded or paused machine.
 const TICK_DELAY_MAX: Duration = Duration::from_millis(500);

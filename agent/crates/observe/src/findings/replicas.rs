@@ -8,8 +8,8 @@ use basic_sync::codec::{VECTORS_BYTES_MAX, vector_bytes};
 use basic_sync::protocol::{PeerStatus, ROSTER_MAX, Trust};
 
 use super::{Facts, Finding, Kind};
-use basic_agent_control::os::resources::bytes;
-use basic_agent_control::scrub::Scrubbed;
+use basic_agent_cluster::os::resources::bytes;
+use basic_agent_cluster::scrub::Scrubbed;
 
 /// Only rebuilding the cluster clears the metadata that nodes keep forever.
 const BEGIN_ANEW: &str = "To rebuild the cluster: `basic-agent backup`, stop all agents, move their data directories away (and keep them), start them, `basic-agent restore --as-new`";
@@ -299,7 +299,7 @@ mod tests {
 
     use super::super::fixture::{Fixture, now};
     use super::*;
-    use basic_agent_api_types::audit::Order;
+    use basic_agent_types::audit::Order;
 
     fn peer(trust: Trust) -> PeerStatus {
         PeerStatus {

@@ -4,7 +4,7 @@ use basic_membership::MemberState;
 
 use super::members::order;
 use super::{Facts, Finding, Kind, START_MAX};
-use basic_agent_control::servers::Server;
+use basic_agent_cluster::servers::Server;
 
 /// At most one finding per registered server.
 pub(super) fn findings(facts: &Facts<'_>) -> impl Iterator<Item = Finding> {
@@ -130,7 +130,7 @@ mod tests {
 
     use super::super::fixture::{Fixture, now};
     use super::*;
-    use basic_agent_control::testing::server;
+    use basic_agent_cluster::testing::server;
 
     fn fixture(healthy: Option<bool>, age: Duration) -> Fixture {
         let mut fixture = Fixture::healthy();

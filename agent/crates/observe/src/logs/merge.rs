@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use basic_agent_api_types::logs::{LogLine, LogPage};
+use basic_agent_types::logs::{LogLine, LogPage};
 
 use super::search::{Found, Search};
 
@@ -73,7 +73,7 @@ pub(super) fn merge(search: &Search, results: Vec<(String, Found)>) -> LogPage {
 
 #[cfg(test)]
 mod tests {
-    use basic_agent_api_types::logs::LogLevel;
+    use basic_agent_types::logs::LogLevel;
     use proptest::collection::{btree_map, btree_set};
     use proptest::prelude::*;
 

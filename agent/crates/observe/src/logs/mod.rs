@@ -2,12 +2,9 @@
 //!
 //! Lines come from a process-wide queue (`intake`) and from the app's files (`tail`). One thread (`writer`) redacts
 //! them (`clean`) and appends them to segment files (`store`). A query scans each node's segments (`search`) and
-//! merges the results by time (`merge`).
+//! merges the results by time (`merge`). `intake` and `clean` are in `basic_agent_cluster::instrumentation::logs`.
 
-mod clean;
-mod intake;
 mod merge;
-mod probes;
 mod search;
 mod store;
 mod tail;
@@ -20,25 +17,19 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use basic_agent_api_types::finding::Finding;
-use basic_agent_api_types::logs::LogPage;
+use basic_agent_cluster::instrumentation::{Encoder, Monitored};
+use basic_agent_cluster::rpc::Rpc;
 use basic_agent_config::LogStoreConfig;
-use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_agent_control::rpc::Rpc;
+use basic_agent_types::finding::Finding;
+use basic_agent_types::logs::LogPage;
 use basic_membership::Cluster;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::fan_out;
-pub use clean::redact;
-pub(crate) use intake::OwnLines;
-pub use intake::append;
 pub use merge::parse_cursor;
-pub use probes::omit_checks;
 pub use search::Search;
 
-/// The source of the agent's own lines.
-const AGENT: &str = "agent";
 /// All other sources.
 const APP: &str = "app";
 const METHOD: &str = "logs.search";

@@ -7,12 +7,13 @@ use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Instant, SystemTime};
 
-use basic_agent_api_types::logs::LogLevel;
+use basic_agent_cluster::instrumentation::logs::AGENT;
+use basic_agent_types::logs::LogLevel;
 use regex::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
 use super::store::{self, Line};
-use super::{AGENT, APP, Shared};
+use super::{APP, Shared};
 use crate::micros;
 
 /// The size limit of a compiled pattern. Matching takes time proportional to this size times the text's.

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use basic_agent_api_types::logs::LogLevel;
+use basic_agent_types::logs::LogLevel;
 use serde::{Deserialize, Serialize};
 
 use crate::segments::{Layout, Segment, Segments, unless_missing};
@@ -102,7 +102,7 @@ impl Store {
         let level = LogLevel::Warn as u8;
         let note = format!(
             "{time}\t{level}\t{}\tearlier lines could not be stored\n",
-            super::AGENT
+            basic_agent_cluster::instrumentation::logs::AGENT
         );
         self.error = self
             .write(time, &note)

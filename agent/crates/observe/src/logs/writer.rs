@@ -6,17 +6,18 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant, SystemTime};
 use std::{io, mem, thread};
 
-use basic_agent_api_types::finding::{Finding, Kind};
+use basic_agent_cluster::instrumentation::logs::AGENT;
+use basic_agent_cluster::instrumentation::logs::clean::{self, MASK};
+use basic_agent_cluster::instrumentation::logs::intake::Queue;
+use basic_agent_cluster::os::resources::DiskSpace;
 use basic_agent_config::{LogStoreConfig, Printable};
-use basic_agent_control::os::resources::DiskSpace;
+use basic_agent_types::finding::{Finding, Kind};
 use basic_os::lines::LINE_BYTES_MAX;
 use regex::Regex;
 
-use super::clean::{self, MASK};
-use super::intake::Queue;
 use super::store::{Line, Store};
 use super::tail::Tail;
-use super::{AGENT, APP, Shared};
+use super::{APP, Shared};
 use crate::micros;
 
 /// How often idle files are polled.
@@ -104,7 +105,8 @@ impl Writer {
 
     fn add(&mut self, source: &str, line: &[u8]) {
         let decoded = String::from_utf8_lossy(line);
-        if source != AGENT && super::probes::is_probe(&decoded) {
+        if source != AGENT && basic_agent_cluster::instrumentation::logs::probes::is_probe(&decoded)
+        {
             return;
         }
         let mut text = clean::redact(&decoded);

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use basic_agent_control::instrumentation::Encoder;
-use basic_agent_control::os::resources::thread_readings;
+use basic_agent_cluster::instrumentation::Encoder;
+use basic_agent_cluster::os::resources::thread_readings;
 use basic_os::meter::{self, Reading};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;

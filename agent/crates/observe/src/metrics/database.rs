@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use basic_sql::{Failover, NodeReport, Report};
+use basic_database_types::{Failover, NodeReport, Report};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
-use basic_agent_control::instrumentation::Encoder;
+use basic_agent_cluster::instrumentation::Encoder;
 
 #[derive(Debug)]
 pub(super) struct Database(pub(super) Report, pub(super) Failover);

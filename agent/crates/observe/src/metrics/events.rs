@@ -7,7 +7,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 
 use crate::events::{HookStatus, JournalStatus};
 use crate::monitor::Sources;
-use basic_agent_control::instrumentation::Encoder;
+use basic_agent_cluster::instrumentation::Encoder;
 
 #[derive(Debug)]
 pub(super) struct Events {

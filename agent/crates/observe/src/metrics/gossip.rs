@@ -8,8 +8,8 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use crate::monitor::Sources;
-use basic_agent_control::instrumentation::Encoder;
-use basic_agent_peer::StatisticsSnapshot;
+use basic_agent_cluster::instrumentation::Encoder;
+use basic_peer::StatisticsSnapshot;
 
 #[derive(Debug)]
 pub(super) struct Gossip {

@@ -15,7 +15,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use super::proxy::ENDPOINTS_MAX;
 use crate::monitor::Sources;
 use crate::status::jobfirst::{NodeCounts, node_counts};
-use basic_agent_control::instrumentation::Encoder;
+use basic_agent_cluster::instrumentation::Encoder;
 
 #[derive(Debug)]
 pub(super) struct JobFirst {

@@ -29,7 +29,7 @@ mod tests;
 use std::fmt;
 use std::sync::Arc;
 
-use basic_agent_control::instrumentation::{Encoder, Monitored};
+use basic_agent_cluster::instrumentation::{Encoder, Monitored};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, prometheus_text, text};
 use prometheus_client::registry::Registry;

@@ -3,14 +3,14 @@
 use std::fmt;
 use std::sync::Arc;
 
-use basic_agent_control::health::LocalHealth;
+use basic_agent_cluster::health::LocalHealth;
 use basic_balancer::probe::AppState;
 use basic_membership::{AnnouncedState, Member, MemberState, Members};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue};
 
 use crate::monitor::Sources;
-use basic_agent_control::instrumentation::Encoder;
+use basic_agent_cluster::instrumentation::Encoder;
 
 /// Maximum number of members with their own series.
 const MEMBERS_MAX: usize = 1024;

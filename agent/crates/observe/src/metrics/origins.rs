@@ -12,7 +12,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 
 use crate::monitor::Sources;
 use crate::status::replication::names;
-use basic_agent_control::instrumentation::Encoder;
+use basic_agent_cluster::instrumentation::Encoder;
 
 /// Maximum number of origins with their own series.
 pub(super) const ORIGINS_MAX: usize = 64;

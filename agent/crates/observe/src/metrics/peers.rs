@@ -9,7 +9,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 
 use crate::monitor::Sources;
 use crate::status::replication::trust_name;
-use basic_agent_control::instrumentation::Encoder;
+use basic_agent_cluster::instrumentation::Encoder;
 
 /// Maximum number of peers with their own series.
 pub(super) const PEERS_MAX: usize = 1024;

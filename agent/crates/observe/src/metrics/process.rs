@@ -6,8 +6,8 @@ use std::time::UNIX_EPOCH;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
-use basic_agent_control::instrumentation::Encoder;
-use basic_agent_control::os::resources::{OpenFiles, Usage};
+use basic_agent_cluster::instrumentation::Encoder;
+use basic_agent_cluster::os::resources::{OpenFiles, Usage};
 
 #[derive(Debug)]
 pub(super) struct Process {

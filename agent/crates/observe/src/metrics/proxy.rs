@@ -10,7 +10,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use crate::monitor::Sources;
-use basic_agent_control::instrumentation::Encoder;
+use basic_agent_cluster::instrumentation::Encoder;
 
 /// Maximum number of endpoints with their own series.
 pub(super) const ENDPOINTS_MAX: usize = 1024;

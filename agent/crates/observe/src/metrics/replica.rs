@@ -9,8 +9,8 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use crate::monitor::Sources;
-use basic_agent_control::instrumentation::Encoder;
-use basic_agent_control::scrub::Scrubbed;
+use basic_agent_cluster::instrumentation::Encoder;
+use basic_agent_cluster::scrub::Scrubbed;
 
 #[derive(Debug)]
 pub(super) struct Replica {

@@ -7,8 +7,8 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use crate::monitor::Sources;
-use basic_agent_control::instrumentation::Encoder;
-use basic_agent_control::os::resources::DiskSpace;
+use basic_agent_cluster::instrumentation::Encoder;
+use basic_agent_cluster::os::resources::DiskSpace;
 
 #[derive(Debug)]
 pub(super) struct Store {

@@ -6,9 +6,9 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use crate::monitor::Sources;
-use basic_agent_api_types::tasks::Counts;
-use basic_agent_api_types::tasks::statistics::Statistics;
-use basic_agent_control::instrumentation::Encoder;
+use basic_agent_cluster::instrumentation::Encoder;
+use basic_agent_types::tasks::Counts;
+use basic_agent_types::tasks::statistics::Statistics;
 
 #[derive(Debug)]
 pub(super) struct Tasks {

@@ -2,8 +2,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::tasks::Counts;
-use basic_agent_api_types::tasks::statistics::Statistics;
+use basic_agent_types::tasks::Counts;
+use basic_agent_types::tasks::statistics::Statistics;
 use basic_sync::model::{Epoch, Origin, PeerId, ReplicaId, SeqRange, Timestamp, VersionVector};
 use basic_sync::net::{DiskFailure, DiskStatus, LinkStatus, OriginLag, Peer, PeerLag, Queued};
 use basic_sync::protocol::{Counters, PeerStatus, Progress, Status, Trust};
@@ -14,7 +14,7 @@ use serde_json::json;
 use super::*;
 use crate::status::jobfirst::NodeCounts;
 
-use basic_agent_control::os::resources::DiskSpace;
+use basic_agent_cluster::os::resources::DiskSpace;
 
 /// The output lines, without comments.
 fn written(collector: impl Collector, format: Format) -> Vec<String> {

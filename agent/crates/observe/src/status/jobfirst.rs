@@ -8,12 +8,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use basic_agent_api_types::jobfirst::{
+use basic_agent_cluster::servers::Server;
+use basic_agent_config::RouteResponse;
+use basic_agent_types::jobfirst::{
     Cluster, Node, NodeConfig, NodesResponse, Status, StatusResponse,
 };
-use basic_agent_api_types::{rfc3339, rfc3339_of_ms};
-use basic_agent_config::RouteResponse;
-use basic_agent_control::servers::Server;
+use basic_agent_types::{rfc3339, rfc3339_of_ms};
 use basic_balancer::EndpointSnapshot;
 use basic_balancer::metrics::ProxyMetrics;
 use basic_membership::{Member, MemberState};

@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Instant, SystemTime};
 
-use basic_agent_api_types::members::{
-    Addresses, DecisionView, Heartbeat, Member, MemberApp, Members,
-};
-use basic_agent_api_types::{duration_ms, rfc3339, rfc3339_of_ms};
-use basic_agent_control::servers::Server;
+use basic_agent_cluster::servers::Server;
+use basic_agent_types::members::{Addresses, DecisionView, Heartbeat, Member, MemberApp, Members};
+use basic_agent_types::{duration_ms, rfc3339, rfc3339_of_ms};
 use basic_balancer::EndpointSnapshot;
 
 use super::reachable::reachable;

@@ -12,19 +12,21 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 
-use basic_agent_api_types::audit::Order;
-use basic_agent_api_types::candidacy::{self, ConditionKind, Duty, NodeCondition};
-use basic_agent_api_types::database::DatabaseStatus;
-use basic_agent_api_types::status::{self, App, Peer, Replication, Status};
-use basic_agent_api_types::{duration_ms, rfc3339};
-use basic_agent_control::os::resources::{DiskSpace, OpenFiles};
-use basic_agent_control::records::System;
+use basic_agent_cluster::os::resources::{DiskSpace, OpenFiles};
+use basic_agent_cluster::records::System;
+use basic_agent_types::audit::Order;
+use basic_agent_types::candidacy::{self, ConditionKind, Duty, NodeCondition};
+use basic_agent_types::database::DatabaseStatus;
+use basic_agent_types::status::{self, App, Peer, Replication, Status};
+use basic_agent_types::{duration_ms, rfc3339};
+use basic_database_types::Report;
 use basic_membership::{AnnouncedState, Member};
-use basic_sql::{Database, Report};
+use basic_rows::Database;
 use basic_sync::storage::DatedAhead;
 
 use crate::findings;
 use crate::monitor::{Monitor, Sources};
+use basic_agent_types::finding::{Finding, Kind};
 use replication::trust_name;
 
 impl Monitor {
@@ -143,6 +145,14 @@ impl Monitor {
         });
         findings.extend(sqlite_access::finding(&config));
         findings.extend(self.features().flat_map(|feature| feature.findings()));
+        // A refused node takes no part in the cluster, so its other findings would be false, and their advice harmful.
+        let own_id = sources.cluster.identity().id.as_str();
+        let is_refusal = |finding: &Finding| {
+            finding.is(Kind::StoresMissing) && finding.node.as_deref() == Some(own_id)
+        };
+        if findings.iter().any(is_refusal) {
+            findings.retain(is_refusal);
+        }
         findings::excuse_updates(&mut findings, &members);
         findings = findings::group(findings);
         let is_alone = !members.iter().any(|it| it.live && !it.is_self);

@@ -2,9 +2,9 @@
 
 use std::time::Instant;
 
-use basic_agent_api_types::duration_ms;
-use basic_agent_api_types::proxy::{Endpoint, Proxy, Route, StrategyOverride};
-use basic_agent_control::operations::{StrategyOrder, StrategyText};
+use basic_agent_cluster::operations::{StrategyOrder, StrategyText};
+use basic_agent_types::duration_ms;
+use basic_agent_types::proxy::{Endpoint, Proxy, Route, StrategyOverride};
 use basic_balancer::metrics::RouteCounters;
 use basic_balancer::{Admission, EndpointSnapshot, Refusal, SpreadRule};
 use basic_membership::{MemberState, Members};

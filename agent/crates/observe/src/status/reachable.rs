@@ -2,8 +2,8 @@
 
 use std::time::SystemTime;
 
-use basic_agent_api_types::members::Reachable;
-use basic_agent_api_types::rfc3339;
+use basic_agent_types::members::Reachable;
+use basic_agent_types::rfc3339;
 use basic_balancer::EndpointSnapshot;
 
 /// What is known of the endpoint with this id.

@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use basic_agent_api_types::replication::{
+use basic_agent_types::replication::{
     Extent, Feed, OriginProgress, PeerProgress, ReplicaLine, SendQueue, SnapshotProgress,
     SyncPeers, SyncStats,
 };
-use basic_agent_api_types::{duration_ms, rfc3339, rfc3339_of_ms};
+use basic_agent_types::{duration_ms, rfc3339, rfc3339_of_ms};
 use basic_sync::model::{Epoch, Origin, ReplicaId, SeqSet};
 use basic_sync::net::{OriginLag, PeerLag, ReadError};
 use basic_sync::protocol::{Counters, PeerStatus, Status, Trust};

@@ -3,8 +3,8 @@
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 
-use basic_agent_api_types::finding::{Finding, Kind};
 use basic_agent_config::Config;
+use basic_agent_types::finding::{Finding, Kind};
 use basic_os::account::Account;
 
 /// Reads the disk.

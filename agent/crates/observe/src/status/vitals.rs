@@ -4,12 +4,12 @@
 
 use std::net::SocketAddr;
 
-use basic_agent_api_types::status::{
+use basic_agent_cluster::operations::TwoNodes;
+use basic_agent_cluster::os::resources::{DiskSpace, OpenFiles};
+use basic_agent_types::status::{
     Disk, Events, Gossip, Hook, IdentityConflict, Process, Store, StoreFailure,
 };
-use basic_agent_api_types::{duration_ms, rfc3339};
-use basic_agent_control::operations::TwoNodes;
-use basic_agent_control::os::resources::{DiskSpace, OpenFiles};
+use basic_agent_types::{duration_ms, rfc3339};
 use basic_membership::{Diagnostics, Member};
 use basic_sync::net::DiskStatus;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 
-use basic_agent_control::rpc::Rpc;
+use basic_agent_cluster::rpc::Rpc;
 use basic_sync::model::Frontier;
 use basic_sync::net::Handle;
 use opentelemetry::trace::SpanKind;

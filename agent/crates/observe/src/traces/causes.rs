@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use basic_agent_control::instrumentation::spans::Change;
+use basic_agent_cluster::instrumentation::spans::Change;
 use basic_balancer::TraceContext;
 use basic_sync::model::Version;
 use serde::{Deserialize, Serialize};

@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
+use basic_agent_cluster::outbound::retry::RetryPolicy;
+use basic_agent_cluster::outbound::{Client, Url};
 use basic_agent_config::PrivateUrl;
-use basic_agent_http::retry::RetryPolicy;
-use basic_agent_http::{Client, Url};
 use basic_balancer::RequestSpan;
 use opentelemetry::KeyValue;
 use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};

@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
-use basic_agent_api_types::finding::{Finding, Kind};
+use basic_agent_cluster::instrumentation::spans::{Change, DeliverySpan, DeliveryTracer};
+use basic_agent_cluster::instrumentation::{Encoder, Monitored};
+use basic_agent_cluster::rpc::Rpc;
 use basic_agent_config::{Config, PrivateUrl};
-use basic_agent_control::instrumentation::spans::{Change, DeliverySpan, DeliveryTracer};
-use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_agent_control::rpc::Rpc;
+use basic_agent_types::finding::{Finding, Kind};
 use basic_balancer::{RequestSpan, RequestTracer, TraceContext};
 use basic_sync::net::{Handle, WriteError};
 use basic_sync::protocol::WriteReceipt;

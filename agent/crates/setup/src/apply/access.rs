@@ -7,7 +7,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use basic_agent_wiring::ownership::{GROUP_PASSES, OTHERS_PASS};
+use basic_agent_cluster::settings::ownership::{GROUP_PASSES, OTHERS_PASS};
 use basic_os::paths;
 
 use crate::configure::change::NamedAccess;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use basic_agent_cluster::os::resources::{DiskSpace, nearest_existing};
 use basic_agent_config::Config;
-use basic_agent_control::os::resources::{DiskSpace, nearest_existing};
 use basic_os::atomic::directory_of;
 use bytesize::ByteSize;
 

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use basic_agent_wiring::named_file::NamedFile;
-use basic_agent_wiring::ownership::{self, NamedAccess};
+use basic_agent_cluster::settings::named_file::NamedFile;
+use basic_agent_cluster::settings::ownership::{self, NamedAccess};
 use basic_os::paths;
 
 use crate::error::{Result, about};

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use basic_agent_app::compose::server::Server;
 use basic_agent_backup::restore::Purpose;
-use basic_agent_compose::server::Server;
 use basic_agent_config::Installation;
-use basic_agent_host::process::Process;
-use basic_agent_inspect::roots::Account;
+use basic_agent_mirror::inspect::account::Account;
+use basic_os::host::process::Process;
 
 use crate::configure::change::NamedAccess;
 use crate::error::Result;

@@ -23,7 +23,7 @@ mod waiting;
 use std::io::{IsTerminal as _, stdin};
 
 use basic_agent_backup::restore::Recovery;
-use basic_agent_control::os::addresses;
+use basic_agent_cluster::os::addresses;
 
 use self::facts::Facts;
 use self::intent::Intent;
@@ -33,10 +33,8 @@ use crate::host::Work;
 use crate::host::real::RealHost;
 use crate::journal::Transaction;
 use crate::node::NewNode;
-use crate::plan::snapshot;
-use crate::plan::{self, Origin, Plan, Request};
-use crate::steps::{Entry, Goal, Stage};
-use crate::steps::{Step, Task};
+use crate::plan::{self, Origin, Plan, Request, snapshot};
+use crate::steps::{Entry, Goal, Stage, Step, Task};
 use crate::systemd::service::Service;
 use crate::takeover::Takeover;
 use crate::{Operator, preflight, recover, shown};

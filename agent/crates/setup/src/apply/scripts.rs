@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use basic_agent_cluster::settings::named_file;
 use basic_agent_config::Loaded;
-use basic_agent_wiring::named_file;
 use basic_os::atomic::directory_of;
 use basic_os::process::is_executable;
 

@@ -3,9 +3,9 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
+use basic_agent_cluster::client::local;
 use basic_agent_config::Config;
-use basic_agent_inspect::fetch;
-use basic_sql::{Report, State};
+use basic_database_types::{Report, State};
 
 use super::waiting::Waiting;
 use crate::error::{Error, Result};
@@ -36,8 +36,8 @@ pub(crate) fn wait(
     let mut waiting = Waiting::new(started);
     let mut fine_at = started;
     loop {
-        let status = block_on(fetch::status_of(settings))?;
-        let safety = block_on(fetch::safety_of(settings))?;
+        let status = block_on(local::status_of(settings))?;
+        let safety = block_on(local::safety_of(settings))?;
         let database = safety.as_ref().and_then(|all| all.databases.get(name));
         let progress = match status.zip(database) {
             Some((status, database)) => judge(&database.report, &status.own_id, is_source),
@@ -95,7 +95,7 @@ fn judge(report: &Report, own_id: &str, is_source: bool) -> Progress {
 
 #[cfg(test)]
 mod tests {
-    use basic_sql::NodeReport;
+    use basic_database_types::NodeReport;
 
     use super::*;
 

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use basic_agent_compose::Compose;
-use basic_agent_compose::server::Server;
+use basic_agent_app::compose::Compose;
+use basic_agent_app::compose::server::Server;
+use basic_agent_cluster::stores::primary;
 use basic_agent_config::Config;
-use basic_agent_wiring::primary;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Obstacles, Result, refuse};
@@ -22,7 +22,7 @@ pub(crate) struct Requirements {
 }
 
 /// The servers that are installed on the host, by their tables in the settings.
-fn installed(settings: &Config) -> BTreeMap<String, basic_primary::Config> {
+fn installed(settings: &Config) -> BTreeMap<String, basic_database::Config> {
     let is_in_image = (settings.compose.as_ref()).is_some_and(|compose| compose.database.is_some());
     let has_first = settings.database.server.is_some() && !is_in_image;
     let first = has_first.then(|| ("database".to_owned(), settings.clone()));
@@ -58,8 +58,8 @@ pub(crate) async fn requirements(settings: &Config) -> BTreeMap<String, Requirem
     let mut all = BTreeMap::new();
     for (table, server) in installed(settings) {
         let requirements = Requirements {
-            version: basic_primary::installed_version(server.clone()).await.ok(),
-            extensions: basic_primary::used_extensions(server).await.ok(),
+            version: basic_database::installed_version(server.clone()).await.ok(),
+            extensions: basic_database::used_extensions(server).await.ok(),
         };
         all.insert(table, requirements);
     }
@@ -119,7 +119,7 @@ pub(super) fn check(
 /// The same for one further server. Returns a warning, if there is one.
 pub(crate) fn check_one(
     table: &str,
-    server: &basic_primary::Config,
+    server: &basic_database::Config,
     required: &Requirements,
 ) -> Result<Option<String>> {
     check_version(table, server, required)?;
@@ -128,10 +128,10 @@ pub(crate) fn check_one(
 
 fn check_version(
     table: &str,
-    server: &basic_primary::Config,
+    server: &basic_database::Config,
     required: &Requirements,
 ) -> Result<()> {
-    let own = block_on(basic_primary::installed_version(server.clone()))?;
+    let own = block_on(basic_database::installed_version(server.clone()))?;
     let own = own.map_err(|error| {
         refuse(
             format!("[{table}]: {}", error.message),
@@ -154,12 +154,12 @@ fn compare_versions(table: &str, own: &str, required: &Requirements) -> Result<(
 /// Returns a warning if they cannot be compared.
 fn check_extensions(
     table: &str,
-    server: basic_primary::Config,
+    server: basic_database::Config,
     required: &Requirements,
 ) -> Result<Option<String>> {
     let missing = match &required.extensions {
         Some(used) if used.is_empty() => return Ok(None),
-        Some(used) => block_on(basic_primary::missing_extensions(server, used))?
+        Some(used) => block_on(basic_database::missing_extensions(server, used))?
             .map_err(|error| error.message),
         None => Err("the cluster's server could not be asked".to_owned()),
     };

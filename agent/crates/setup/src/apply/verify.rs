@@ -3,14 +3,14 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_api_types::finding::{Finding, Kind};
-use basic_agent_api_types::safety::Safety;
-use basic_agent_api_types::status::Status;
 use basic_agent_backup::restore::{Purpose, Recovery};
+use basic_agent_cluster::client::local;
+use basic_agent_cluster::stores::databases::advice_for;
+use basic_agent_cluster::stores::primary;
 use basic_agent_config::{Config, ProbeMode};
-use basic_agent_inspect::fetch;
-use basic_agent_wiring::databases::advice_for;
-use basic_agent_wiring::primary;
+use basic_agent_types::finding::{Finding, Kind};
+use basic_agent_types::safety::Safety;
+use basic_agent_types::status::Status;
 
 use super::waiting::Waiting;
 use crate::error::{Error, Result};
@@ -46,15 +46,17 @@ pub(crate) fn database(
         return preflight::check_config(settings, true, output);
     };
     block_on(async {
-        let failed =
-            |error: &basic_sql::Error| Error::Failed(format!("{error}\n  next: {}", error.next));
-        let plan = basic_primary::examine(server)
+        let failed = |error: &basic_database_types::Error| {
+            Error::Failed(format!("{error}\n  next: {}", error.next))
+        };
+        let plan = basic_database::examine(server)
             .await
             .map_err(|error| failed(&error))?;
         // A joining node's server is about to be replaced.
         for problem in plan.problems.iter().filter(|_| is_first) {
             match problem.code {
-                basic_sql::Code::Authentication | basic_sql::Code::Privilege => {
+                basic_database_types::Code::Authentication
+                | basic_database_types::Code::Privilege => {
                     return Err(failed(problem));
                 }
                 _ if problem.is_warning() => {
@@ -88,7 +90,7 @@ pub(crate) fn service(
         let age = began.elapsed().unwrap_or_default().as_secs_f64();
         // The previous agent responds until it has stopped.
         let status =
-            block_on(fetch::status_of(settings))?.filter(|it| it.uptime_seconds <= age + 0.1);
+            block_on(local::status_of(settings))?.filter(|it| it.uptime_seconds <= age + 0.1);
         if status.is_none() {
             failure::check(began)?;
         } else if goal == Goal::Responding {
@@ -109,7 +111,7 @@ pub(crate) fn service(
             .and_then(|status| obstacle(status, goal, known, is_recovery));
         let further = match &status {
             Some(_) if !settings.databases.is_empty() => further_activity(
-                block_on(fetch::safety_of(settings))?.as_ref(),
+                block_on(local::safety_of(settings))?.as_ref(),
                 status.as_ref(),
             ),
             _ => None,
@@ -225,7 +227,8 @@ fn obstacle<'a>(
 /// What an agent that is not ready is doing.
 fn activity(status: &Status) -> String {
     let mut nodes = status.database.iter().flat_map(|it| &it.nodes);
-    let own = nodes.find(|it| it.node == status.own_id && it.state != basic_sql::State::Ready);
+    let own =
+        nodes.find(|it| it.node == status.own_id && it.state != basic_database_types::State::Ready);
     let finding = status
         .findings
         .iter()
@@ -252,7 +255,7 @@ pub(crate) fn further_activity(safety: Option<&Safety>, status: Option<&Status>)
             .iter()
             .find(|node| node.node == status.own_id)?;
         let problem = own.problems.first().map(|problem| format!(": {problem}"));
-        (own.state != basic_sql::State::Ready || !own.serving).then(|| {
+        (own.state != basic_database_types::State::Ready || !own.serving).then(|| {
             format!(
                 "its database {name} is {}{}",
                 own.state,
@@ -287,12 +290,13 @@ fn used_bytes(settings: &Config) -> u64 {
 }
 
 /// Why this node's database server does not run, if waiting is unlikely to change that.
-fn server_failure(status: &Status) -> Option<&basic_sql::Error> {
-    use basic_sql::Code::{Invalid, Server, Unsupported};
+fn server_failure(status: &Status) -> Option<&basic_database_types::Error> {
+    use basic_database_types::Code::{Invalid, Server, Unsupported};
 
     let mut nodes = status.database.iter().flat_map(|it| &it.nodes);
-    let own =
-        nodes.find(|it| it.node == status.own_id && it.state == basic_sql::State::Unavailable)?;
+    let own = nodes.find(|it| {
+        it.node == status.own_id && it.state == basic_database_types::State::Unavailable
+    })?;
     own.problems
         .iter()
         .find(|it| matches!(it.code, Server | Invalid | Unsupported))
@@ -333,7 +337,7 @@ fn app_trouble(client: &Client, settings: &Config, front_page_works: bool) -> Op
 
 #[cfg(test)]
 mod tests {
-    use basic_agent_api_types::finding::Severity;
+    use basic_agent_types::finding::Severity;
 
     use super::*;
 

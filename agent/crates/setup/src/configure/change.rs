@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
-pub(crate) use basic_agent_wiring::named_file::NamedFile;
+pub(crate) use basic_agent_cluster::settings::named_file::NamedFile;
 use basic_os::{atomic, paths};
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ use super::edits::Edit;
 use super::server::NewServer;
 use crate::error::{Error, Result, about, refuse};
 use crate::public::site::SiteFiles;
-pub(crate) use basic_agent_wiring::ownership::NamedAccess;
+pub(crate) use basic_agent_cluster::settings::ownership::NamedAccess;
 
 /// A node that has missed more changes than this gets a finding about its settings instead.
 const RECORDS_MAX: usize = 64;

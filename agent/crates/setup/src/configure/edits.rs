@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use basic_agent_config::by_name;
-use basic_agent_inspect::names::file_name;
+use basic_os::host::names::file_name;
 use serde::{Deserialize, Serialize};
 use toml_edit::{DocumentMut, InlineTable, Item, Table, TableLike, Value};
 
@@ -264,6 +264,45 @@ pub fn difference(old: &DocumentMut, new: &DocumentMut) -> Vec<Edit> {
     edits
 }
 
+/// Refuses edits after which a replicated directory no longer ignores a pattern.
+///
+/// Each host has its own files of that name, and a restart moves the writer, so a standby's can become the newest.
+pub fn refuse_unignoring(old: &DocumentMut, edits: &[Edit]) -> Result<()> {
+    let mut new = old.clone();
+    apply(&mut new, edits)?;
+    let former = directories(old);
+    if !directories(&new)
+        .keys()
+        .any(|name| former.contains_key(name))
+    {
+        return Ok(());
+    }
+    let kept = ignored(&new);
+    let Some(pattern) = ignored(old)
+        .into_iter()
+        .find(|pattern| !kept.contains(pattern))
+    else {
+        return Ok(());
+    };
+    Err(refuse(
+        format!(
+            "each host has its own files that match {pattern:?}, and the newest would replace the others, even the writer's"
+        ),
+        "copy the writer's files to a safe place, and repeat the command with --merge-ignored. `basic-agent directories conflicts` then lists the replaced ones",
+    ))
+}
+
+/// The patterns of `[app] ignore`. A single one need not be in a list.
+fn ignored(settings: &DocumentMut) -> Vec<&str> {
+    let item = settings.get("app").and_then(|app| app.get("ignore"));
+    let listed = item.and_then(|item| item.as_array()).into_iter().flatten();
+    let single = item.and_then(|item| item.as_str());
+    listed
+        .filter_map(|pattern| pattern.as_str())
+        .chain(single)
+        .collect()
+}
+
 /// Refuses a change of a key that cannot be changed in a running cluster.
 pub(crate) fn refuse_fixed(old: &DocumentMut, new: &DocumentMut) -> Result<()> {
     let is_fixed = |edit: &&Edit| {
@@ -444,6 +483,18 @@ mod tests {
         );
         assert!(after(Operation::Add, "app.directories=/other/uploads", FIRST).is_err());
         assert!(after(Operation::Add, "app.directories=relative", FIRST).is_err());
+    }
+
+    #[test]
+    fn ignored_files_are_not_merged_in_silence() {
+        let passes = |operation, argument| {
+            let old = parse(FIRST).unwrap();
+            refuse_unignoring(&old, &of_argument(&old, operation, argument).unwrap()).is_ok()
+        };
+        assert!(!passes(Operation::Unset, "app.ignore"));
+        assert!(!passes(Operation::Set, r#"app.ignore=["cache/"]"#));
+        assert!(passes(Operation::Add, "app.ignore=cache/"));
+        assert!(passes(Operation::Unset, "app.directories"));
     }
 
     #[test]

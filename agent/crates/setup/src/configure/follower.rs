@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use basic_agent_api_types::finding::{Finding, Kind};
+use basic_agent_cluster::instrumentation::{Encoder, Monitored};
+use basic_agent_cluster::operations::AuditLog;
+use basic_agent_cluster::rpc::Rpc;
 use basic_agent_config::Loaded;
-use basic_agent_control::instrumentation::{Encoder, Monitored};
-use basic_agent_control::operations::AuditLog;
-use basic_agent_control::rpc::Rpc;
+use basic_agent_types::finding::{Finding, Kind};
 use basic_membership::{AnnouncedState, Cluster};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;

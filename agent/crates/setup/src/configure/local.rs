@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use basic_agent_cluster::client::local;
+use basic_agent_cluster::stores::directories::origins;
 use basic_agent_config::{LiveConfig, Loaded};
-use basic_agent_inspect::fetch;
-use basic_agent_wiring::directories::origins;
 use basic_os::account::Account;
 use basic_os::process::is_executable;
 use toml_edit::{DocumentMut, Value};
@@ -75,6 +75,14 @@ pub fn check(change: &Change) -> Result<Vec<String>> {
         .collect())
 }
 
+/// Whether a change restarts this host's agent. `None` if the host has the change already. It only reads.
+pub fn restarts_agent(change: &Change) -> Result<Option<bool>> {
+    let entries = plan(change)?.entries;
+    let restarts =
+        |entry: &Entry| matches!(entry.step, Step::Task(Task::Reconfigure { restarts: true }));
+    Ok((!entries.is_empty()).then(|| entries.iter().any(restarts)))
+}
+
 /// Applies a change, and waits until the agent runs with it. After an error, the host has its previous settings.
 pub fn apply(change: &Change, output: &mut dyn Operator) -> Result<()> {
     let mut transaction = Transaction::open(CONFIG.as_ref(), true)?;
@@ -85,7 +93,7 @@ pub fn apply(change: &Change, output: &mut dyn Operator) -> Result<()> {
         ..
     } = plan(change)?;
     check_unchanged(&entries)?;
-    let before = block_on(fetch::status_of(&node.settings))?;
+    let before = block_on(local::status_of(&node.settings))?;
     let findings = before.iter().flat_map(|it| &it.findings);
     let work = Work {
         service: Some(&service),

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use basic_agent_cluster::operations::{Actor, AuditLog};
+use basic_agent_cluster::rpc::{self, Rpc};
 use basic_agent_config::Loaded;
-use basic_agent_control::operations::{Actor, AuditLog};
-use basic_agent_control::rpc::{self, Rpc};
-use basic_agent_peer::Connector;
 use basic_os::program::Program;
+use basic_peer::Connector;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;

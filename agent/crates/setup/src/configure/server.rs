@@ -9,11 +9,11 @@
 
 use std::path::{Path, PathBuf};
 
+use basic_agent_cluster::stores::databases::AWAITED_SOURCE_FILE;
+use basic_agent_cluster::stores::primary;
 use basic_agent_config::Config;
-use basic_agent_host::sockets::Address;
-use basic_agent_wiring::databases::AWAITED_SOURCE_FILE;
-use basic_agent_wiring::primary;
-use basic_primary::StoredData;
+use basic_database::StoredData;
+use basic_os::host::sockets::Address;
 use serde::{Deserialize, Serialize};
 use toml_edit::DocumentMut;
 
@@ -114,7 +114,7 @@ pub fn change(given: &str, own_id: &str) -> Result<Addition> {
     change.edits.clone_from(&own.edits);
     let (_, node) = with_edits(&text, &own.edits)?;
     let (further, config) = server_of(&node, &name)?;
-    let version = block_on(basic_primary::installed_version(config.clone()))?;
+    let version = block_on(basic_database::installed_version(config.clone()))?;
     let data_dir = &config.data_dir;
     let metadata = data_dir.metadata().map_err(about(data_dir))?;
     let access = NamedAccess::of_directory(&metadata, data_dir)?;
@@ -246,7 +246,7 @@ fn sequence(parts: Parts) -> Vec<Entry> {
 fn fit(change: &Change, server: &NewServer, present: &Config) -> Result<AddedServer> {
     let name = &server.name;
     // The name comes from a peer, and becomes that of a directory.
-    if !basic_agent_api_types::sinks::is_name(name) {
+    if !basic_agent_types::sinks::is_name(name) {
         return Err(unplanned());
     }
     let Some(earlier) = present.databases.get(name) else {
@@ -375,7 +375,7 @@ fn with_edits(text: &str, table: &[Edit]) -> Result<(DocumentMut, NewNode)> {
 }
 
 /// The settings in which the named server is `[database]`, and those of its engine.
-fn server_of(node: &NewNode, name: &str) -> Result<(Config, basic_primary::Config)> {
+fn server_of(node: &NewNode, name: &str) -> Result<(Config, basic_database::Config)> {
     let further = node.settings.further_database(name).ok_or_else(unplanned)?;
     let mut config = primary::settings(&further, "").ok_or_else(unplanned)?;
     // The checks do not log in, and the password's file is not written yet.
@@ -383,11 +383,11 @@ fn server_of(node: &NewNode, name: &str) -> Result<(Config, basic_primary::Confi
     Ok((further, config))
 }
 
-fn stored(config: basic_primary::Config) -> Result<StoredData> {
-    block_on(basic_primary::stored_data(config))?.map_err(unusable)
+fn stored(config: basic_database::Config) -> Result<StoredData> {
+    block_on(basic_database::stored_data(config))?.map_err(unusable)
 }
 
-fn unusable(error: basic_sql::Error) -> Error {
+fn unusable(error: basic_database_types::Error) -> Error {
     refuse(error.message, error.next)
 }
 

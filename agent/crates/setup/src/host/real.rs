@@ -75,7 +75,7 @@ impl Host for RealHost<'_, '_> {
     }
 
     fn check_caddy(&mut self, unit: &str, words: &[String]) -> Result<()> {
-        basic_agent_inspect::site::caddy_check::run(unit, words)
+        basic_agent_site::caddy_check::run(unit, words)
             .map_err(|error| crate::error::Error::Failed(error.to_string()))
     }
 

@@ -129,7 +129,7 @@ impl RecordedHost {
         let all = self.state.files.keys().chain(&self.state.directories);
         let inside = all.filter(|it| it.parent() == Some(directory));
         inside
-            .map(|it| basic_agent_inspect::names::file_name(it).to_owned())
+            .map(|it| basic_os::host::names::file_name(it).to_owned())
             .collect()
     }
 

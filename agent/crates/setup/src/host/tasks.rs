@@ -8,10 +8,10 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
-use basic_agent_api_types::finding::Kind;
+use basic_agent_app::compose::release::is_snapshot_outdated;
 use basic_agent_backup::restore::Recovery;
-use basic_agent_compose::release::is_snapshot_outdated;
-use basic_agent_wiring::databases::advice_for;
+use basic_agent_cluster::stores::databases::advice_for;
+use basic_agent_types::finding::Kind;
 use basic_os::program::Program;
 use basic_os::{atomic, paths};
 
@@ -335,7 +335,7 @@ fn release_data(host: &mut RealHost<'_, '_>, data: &ManagedData) -> Result<()> {
         // In /tmp, Redis could not replace a socket of root's.
         redis.socket.iter().try_for_each(|it| host.remove(it))?;
     }
-    let removed = basic_agent_inspect::site::helper::remove();
+    let removed = basic_agent_site::helper::remove();
     if let Some(configuration) = &data.database {
         // One server's failure must not keep the others from being released.
         let names = data

@@ -3,8 +3,8 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use basic_agent_host::facts::observe_secret;
-use basic_agent_host::redact;
+use basic_os::host::facts::observe_secret;
+use basic_os::host::redact;
 use basic_os::program::Program;
 use serde::{Deserialize, Serialize};
 

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use basic_agent_config::Config;
-use basic_agent_host::process::Process;
-use basic_agent_host::sockets::{self, Address};
-use basic_agent_inspect::service::{Server, Service};
-use basic_sql::DatabaseUrl;
+use basic_agent_mirror::inspect::service::{Server, Service};
+use basic_database_types::DatabaseUrl;
+use basic_os::host::process::Process;
+use basic_os::host::sockets::{self, Address};
 
 use super::account::{self, AgentAccount};
 use super::database::{self, Used};

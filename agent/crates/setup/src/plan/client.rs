@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use basic_agent_cluster::settings;
 use basic_agent_config::{AppUrl, Config};
-use basic_agent_host::facts::observe_secret;
-use basic_agent_wiring::settings;
 use basic_balancer::Target;
 use basic_balancer::get::{GetError, HttpResponse, get};
+use basic_os::host::facts::observe_secret;
 use http::HeaderMap;
 use http::header::HOST;
 use serde::{Deserialize, Serialize};
@@ -161,7 +161,7 @@ impl Recorded {
         for (_, value) in &mut self.headers {
             value.truncate(value.find(['?', ';']).unwrap_or(value.len()));
         }
-        let recipes = basic_agent_inspect::recipes::all();
+        let recipes = basic_agent_mirror::inspect::recipes::all();
         let marks = recipes.iter().filter_map(|it| it.get("response")?.as_str());
         self.body = marks.filter(|it| self.body.contains(it)).collect();
         self

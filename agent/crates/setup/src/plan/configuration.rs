@@ -6,16 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use basic_agent_host::facts::observe_secret;
-use basic_agent_host::files::PathFacts as _;
-use basic_agent_host::sockets::Address;
-use basic_agent_host::{files, redact};
-use basic_agent_inspect::app::{App, Usage};
-use basic_agent_inspect::front::local_address;
-use basic_agent_inspect::names::{self, file_name};
-use basic_agent_inspect::roots::{Roots, children, entries as entries_of, matching, program_names};
+use basic_agent_mirror::inspect::app::{App, Usage};
+use basic_agent_mirror::inspect::roots::{Roots, program_names};
+use basic_agent_site::front::local_address;
+use basic_database_types::DatabaseUrl;
+use basic_os::host::facts::observe_secret;
+use basic_os::host::files::PathFacts as _;
+use basic_os::host::listing::{children, entries as entries_of, matching};
+use basic_os::host::names::{self, file_name};
+use basic_os::host::sockets::Address;
+use basic_os::host::{files, redact};
 use basic_os::paths::Intent;
-use basic_sql::DatabaseUrl;
 
 use super::{launch, units};
 

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use basic_agent_config::ComposeConfig;
-use basic_agent_host::files::PathFacts as _;
-use basic_agent_host::system;
-use basic_agent_inspect::cron_environment::PamEnvironment;
-use basic_agent_inspect::crontab::{Daemon, Line, Task, all, is_cronie};
-use basic_agent_inspect::marks::{Evidence, Marks, dumps_database, runs_in_project};
-use basic_agent_inspect::names::file_name;
-use basic_agent_inspect::roots::Account;
-use basic_agent_inspect::unmanaged::{ADVICE_FOR_LINE, IN_PROJECT};
+use basic_agent_mirror::inspect::account::Account;
+use basic_agent_mirror::inspect::cron_environment::PamEnvironment;
+use basic_agent_mirror::inspect::crontab::{Daemon, Line, Task, all, is_cronie};
+use basic_agent_mirror::inspect::marks::{Evidence, Marks, dumps_database, runs_in_project};
+use basic_agent_mirror::inspect::unmanaged::{ADVICE_FOR_LINE, IN_PROJECT};
+use basic_os::host::files::PathFacts as _;
+use basic_os::host::names::file_name;
+use basic_os::host::system;
 use toml_edit::{Array, Item, Table, value};
 
 use super::decisions::{Plan, as_text};
@@ -192,7 +192,7 @@ fn time_zone(line: &Line) -> String {
     let linked = link
         .to_str()
         .and_then(|it| Some(it.split_once("zoneinfo/")?.1));
-    let written = basic_agent_host::files::text("/etc/timezone".as_ref(), str::to_owned);
+    let written = basic_os::host::files::text("/etc/timezone".as_ref(), str::to_owned);
     let mut zones = [own, linked, Some(written.trim())].into_iter().flatten();
     let known = zones.find(|zone| jiff::tz::TimeZone::get(zone).is_ok());
     known.unwrap_or("UTC").to_owned()

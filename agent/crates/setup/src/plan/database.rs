@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use basic_agent_host::files::PathFacts as _;
-use basic_agent_host::sockets::Address;
-use basic_agent_host::{sockets, system};
-use basic_agent_inspect::service::{Server, Service};
-use basic_sql::{DatabaseUrl, Endpoint};
+use basic_agent_mirror::inspect::service::{Server, Service};
+use basic_database_types::{DatabaseUrl, Endpoint};
+use basic_os::host::files::PathFacts as _;
+use basic_os::host::sockets::Address;
+use basic_os::host::{sockets, system};
 
 use super::decisions::{Plan, as_text};
 use super::observe::Observed;

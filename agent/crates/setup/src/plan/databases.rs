@@ -3,9 +3,9 @@
 //! Left alone, each host would have such a server of its own, and the rows would scatter.
 
 use basic_agent_config::FURTHER_DATABASES_MAX;
-use basic_agent_host::sockets::{self, Address};
-use basic_agent_inspect::service::Server;
-use basic_sql::DatabaseUrl;
+use basic_agent_mirror::inspect::service::Server;
+use basic_database_types::DatabaseUrl;
+use basic_os::host::sockets::{self, Address};
 use toml_edit::Item;
 
 use super::database::{self, Used};

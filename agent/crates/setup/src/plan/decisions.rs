@@ -5,10 +5,10 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf, absolute};
 
 use basic_agent_config::Installation;
-use basic_agent_host::files::PathFacts as _;
-use basic_agent_host::process::Process;
-use basic_agent_inspect::crontab::Line;
-use basic_agent_inspect::inventory::scan::Scans;
+use basic_agent_mirror::inspect::crontab::Line;
+use basic_agent_mirror::inventory::scan::Scans;
+use basic_os::host::files::PathFacts as _;
+use basic_os::host::process::Process;
 use basic_sync::storage::RedbStorage;
 use toml_edit::{DocumentMut, Table, Value, table, value};
 use tracing::debug;

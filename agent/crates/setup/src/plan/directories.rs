@@ -7,12 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use basic_agent_host::files::Kind;
-use basic_agent_host::files::PathFacts as _;
-use basic_agent_inspect::inventory::code::{Code, looks_like_code};
-use basic_agent_inspect::inventory::suggest::{self, Harmless};
-use basic_agent_inspect::names::{self, file_name};
-use basic_agent_inspect::roots::{children, entries};
+use basic_agent_mirror::inspect::suggest::{self, Harmless};
+use basic_agent_mirror::inventory::code::{Code, looks_like_code};
+use basic_os::host::files::{Kind, PathFacts as _};
+use basic_os::host::listing::{children, entries};
+use basic_os::host::names::{self, file_name};
 use toml_edit::{Array, InlineTable};
 
 use super::decisions::{Plan, as_text};
@@ -499,7 +498,7 @@ fn runtime_files(directory: &Path) -> impl Iterator<Item = PathBuf> {
 
 /// Other hosts may already share such a directory.
 pub(super) fn is_on_network(path: &Path) -> bool {
-    basic_agent_host::mounts::kind_at(path).is_some_and(|kind| {
+    basic_os::host::mounts::kind_at(path).is_some_and(|kind| {
         NETWORK_FILE_SYSTEMS
             .iter()
             .any(|name| kind.starts_with(name))

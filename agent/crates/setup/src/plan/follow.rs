@@ -5,19 +5,18 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use basic_agent_backup::restore::Purpose;
+use basic_agent_backup::restore::{Purpose, Recovery};
+use basic_agent_cluster::generation::Generation;
+use basic_agent_cluster::settings::choices::{self, Choices};
+use basic_agent_cluster::settings::rehearsal;
 use basic_agent_config::{KEYS_FILE_NAME, REHEARSAL_LABEL, VERSION_FILE_NAME};
-use basic_agent_control::generation::Generation;
-use basic_agent_host::files::PathFacts as _;
-use basic_agent_host::{sockets, system};
-use basic_agent_inspect::app::Hidden;
-use basic_agent_inspect::names::file_name;
-use basic_agent_inspect::roots::Account;
-use basic_agent_inspect::service::Server;
-use basic_agent_wiring::choices::{self, Choices};
-use basic_agent_wiring::rehearsal;
-use basic_os::paths;
-use basic_sql::DatabaseUrl;
+use basic_agent_mirror::inspect::account::Account;
+use basic_agent_mirror::inspect::app::Hidden;
+use basic_agent_mirror::inspect::service::Server;
+use basic_database_types::DatabaseUrl;
+use basic_os::host::files::{PathFacts as _, secret_text};
+use basic_os::host::names::file_name;
+use basic_os::host::{sockets, system};
 use toml_edit::{DocumentMut, InlineTable, Item};
 
 use super::database::{Used, used_servers};
@@ -28,6 +27,7 @@ use super::launch::{self, ENVIRONMENT_FILE};
 use super::observe::Observed;
 use super::server::{LocalServer, PASSWORD_FILE};
 use super::{Error, Request, Result, compose, databases, not_inspected, redis, refuse, units};
+use crate::public::proxy_mode::Moved;
 
 /// A joining node takes every other table.
 const OWN_TABLES: [&str; 3] = ["node", "peer", "api"];
@@ -45,7 +45,7 @@ pub(super) fn plan(request: &Request, choices: &Choices) -> Result<Plan> {
             "join without --detect",
         ));
     }
-    copy_settings(&mut plan, choices, request.purpose())?;
+    copy_settings(&mut plan, choices, request.recovery())?;
     let is_rehearsal = request.purpose() == Some(Purpose::Rehearsal)
         || request.recovery().is_none() && is_rehearsal(choices);
     if is_rehearsal {
@@ -205,11 +205,19 @@ fn rehearse(plan: &mut Plan) {
     plan.note("a rehearsal has no backups, workers, timers, jobs, sinks, alert receivers, hooks or certificate orders. Credentials in the database, or in files that this host has already, still work, so keep the app from sending mail or taking payments");
 }
 
-fn copy_settings(plan: &mut Plan, choices: &Choices, purpose: Option<Purpose>) -> Result<()> {
+fn copy_settings(plan: &mut Plan, choices: &Choices, recovery: Option<&Recovery>) -> Result<()> {
+    let purpose = recovery.map(|recovery| recovery.purpose);
     let is_recovery = purpose.is_some();
     plan.settings = choices
         .document()
         .map_err(|error| Error::Failed(error.to_string()))?;
+    if let Some(recovery) = recovery
+        && let Some(moved) = Moved::of(recovery)?
+    {
+        for note in moved.convert_settings(&mut plan.settings)? {
+            plan.note(note);
+        }
+    }
     // A directory for backups may be that host's own, and a bucket is of no use without its key.
     let shares_backups = plan.get("backup", "url").is_some() && !choices.files.is_empty();
     plan.settings.retain(|name, item| {
@@ -280,8 +288,8 @@ fn copy_settings(plan: &mut Plan, choices: &Choices, purpose: Option<Purpose>) -
     if let Some(variables) = &choices.environment {
         // A shared file may be delivered to that place, so a host that has the same file goes on using it.
         let named = plan.get("app", "environment_file");
-        let is_here =
-            named.is_some_and(|it| paths::read_to_string(it).is_ok_and(|own| own == *variables));
+        let own = named.map(Path::new).filter(|path| path.is_regular_file());
+        let is_here = own.is_some_and(|path| secret_text(path) == *variables);
         if is_here && purpose.is_none() {
             return Ok(());
         }
@@ -302,7 +310,7 @@ fn copy_files(plan: &mut Plan, choices: &Choices) -> Result<()> {
         for item in (item.as_table_mut().into_iter()).flat_map(choices::named_files) {
             let named = item.as_str().unwrap_or_default();
             let path = Path::new(named);
-            let own = paths::read_to_string(named).ok();
+            let own = Some(secret_text(path)).filter(|text| !text.is_empty());
             let is_planned = plan.secrets.iter().any(|(planned, _)| planned == path);
             // This host's own certificate may be newer, but the backups need their one key.
             let is_here =

@@ -5,17 +5,18 @@
 
 use std::path::Path;
 
-use basic_agent_host::process::Process;
-use basic_agent_host::sockets::{self, Address};
-use basic_agent_inspect::app::App;
-use basic_agent_inspect::crontab::{self as crontabs, Line};
-use basic_agent_inspect::marks::{Evidence, Marks, paths_in};
-use basic_agent_inspect::names;
-use basic_agent_inspect::neighbors::{self, Neighbor};
-use basic_agent_inspect::roots::Account;
-use basic_agent_inspect::units::{Catalog, Unit};
-use basic_agent_inspect::unmanaged::{ADVICE_FOR_PROCESS, advice_for_unit};
-use basic_sql::DatabaseUrl;
+use basic_agent_mirror::inspect::account::Account;
+use basic_agent_mirror::inspect::app::App;
+use basic_agent_mirror::inspect::crontab as crontabs;
+use basic_agent_mirror::inspect::crontab::Line;
+use basic_agent_mirror::inspect::marks::{Evidence, Marks, paths_in};
+use basic_agent_mirror::inspect::neighbors::{self, Neighbor};
+use basic_agent_mirror::inspect::units::{Catalog, Unit};
+use basic_agent_mirror::inspect::unmanaged::{ADVICE_FOR_PROCESS, advice_for_unit};
+use basic_database_types::DatabaseUrl;
+use basic_os::host::names;
+use basic_os::host::process::Process;
+use basic_os::host::sockets::{self, Address};
 use toml_edit::{Item, Table, value};
 
 use super::client::Client;

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use basic_agent_config::AppConfig;
-use basic_agent_host::process::Process;
-use basic_agent_host::sockets::Address;
-use basic_agent_inspect::roots::entries;
+use basic_os::host::listing::entries;
+use basic_os::host::process::Process;
+use basic_os::host::sockets::Address;
 use http::StatusCode;
 
 use super::client::Client;
@@ -270,7 +270,7 @@ pub(super) fn check_strength(
         return;
     };
     let look = || Ok(passes_without_query(client, &path, &servers));
-    if basic_agent_host::facts::observe(format_args!("weak-check {path}"), look) == Ok(true) {
+    if basic_os::host::facts::observe(format_args!("weak-check {path}"), look) == Ok(true) {
         plan.note(format!("the health check GET {path} is weak: it passes without a query, so also on a host whose app cannot use the database; {STRONGER}"));
     }
 }
@@ -298,8 +298,7 @@ fn wake_ups(servers: &[u32]) -> BTreeMap<PathBuf, u64> {
     let processes = servers.iter().flat_map(|it| Process::family(*it, &all));
     let threads = processes.flat_map(|it| entries(format!("/proc/{}/task", it.pid).as_ref()));
     let count = |thread: PathBuf| {
-        let status =
-            basic_agent_host::files::kernel_text(thread.join("status").to_str()?).ok()??;
+        let status = basic_os::host::files::kernel_text(thread.join("status").to_str()?).ok()??;
         let value = status
             .lines()
             .find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"))?;

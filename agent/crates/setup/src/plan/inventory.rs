@@ -5,14 +5,14 @@ use std::io::{IsTerminal as _, stdin};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use basic_agent_api_types::finding::Finding;
-use basic_agent_api_types::inspection::{InventoryClass as Class, InventoryEntry as Entry};
-use basic_agent_host::files::PathFacts as _;
-use basic_agent_inspect::app::Hidden;
-use basic_agent_inspect::coverage::{Inspector, is_dismissed};
-use basic_agent_inspect::inventory::scan::Scan;
-use basic_agent_inspect::inventory::{self, Inventory};
-use basic_agent_inspect::names::file_name;
+use basic_agent_mirror::coverage::{Inspector, is_dismissed};
+use basic_agent_mirror::inspect::app::Hidden;
+use basic_agent_mirror::inventory::scan::Scan;
+use basic_agent_mirror::inventory::{self, Inventory};
+use basic_agent_types::finding::Finding;
+use basic_agent_types::inspection::{InventoryClass as Class, InventoryEntry as Entry};
+use basic_os::host::files::PathFacts as _;
+use basic_os::host::names::file_name;
 use parking_lot::Mutex;
 use toml_edit::{Array, InlineTable};
 

@@ -5,12 +5,11 @@ use std::env;
 use std::path::PathBuf;
 
 use basic_agent_config::SHARED_ENVIRONMENT;
-use basic_agent_host::files::PathFacts as _;
-use basic_agent_host::process::Process;
-use basic_agent_host::system;
-use basic_agent_inspect::app::App;
-use basic_agent_inspect::names;
-use basic_agent_inspect::roots::Account;
+use basic_agent_mirror::inspect::account::Account;
+use basic_agent_mirror::inspect::app::App;
+use basic_os::host::files::PathFacts as _;
+use basic_os::host::process::Process;
+use basic_os::host::{names, system};
 use toml_edit::Array;
 
 use super::decisions::Plan;
@@ -276,7 +275,7 @@ mod tests {
     fn any_value_is_read_back_from_the_environment_file() {
         for value in ["", " a # b ", "$HOME \\n \\", "\"'`", "two\r\nlines\t梁"] {
             let line = format!("NAME={}\n", quoted(value));
-            let read = basic_agent_rollout::files::parse_env(line.as_bytes()).unwrap();
+            let read = basic_agent_app::syntax::parse_env(line.as_bytes()).unwrap();
             assert_eq!(read, [("NAME".to_owned(), value.to_owned())]);
         }
     }

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use basic_agent_host::sockets::Address;
-use basic_agent_inspect::service::{Server, Service};
+use basic_agent_mirror::inspect::service::{Server, Service};
+use basic_os::host::sockets::Address;
 use toml_edit::Array;
 
 use super::decisions::Plan;

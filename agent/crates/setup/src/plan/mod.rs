@@ -9,7 +9,7 @@
 //! - `added_server`: a further server that `configure` adds to a running cluster.
 //! - `public`: adds the site's own addresses and its web server.
 //! - `inventory`: shows what those settings leave out, and asks about the open places.
-//! - [`snapshot`]: all of these read the host only through the facts of `basic_agent_host`, which it collects.
+//! - [`snapshot`]: all of these read the host only through the facts of `basic_os::host`, which it collects.
 //! - `decisions`: what was decided, and why.
 
 mod account;
@@ -40,18 +40,17 @@ mod stores;
 use std::path::{Path, PathBuf};
 
 use basic_agent_backup::restore::{Purpose, Recovery};
+use basic_agent_cluster::settings::choices::Choices;
 use basic_agent_config::{Config, FlagValue, KEYS, SET};
-use basic_agent_inspect::app::Hidden;
-use basic_agent_inspect::containers;
-use basic_agent_inspect::coverage::{Inspector, is_dismissed};
-use basic_agent_inspect::neighbors::Neighbor;
-use basic_agent_inspect::service::Service;
-use basic_agent_wiring::choices::Choices;
-use basic_sql::DatabaseUrl;
+use basic_agent_mirror::coverage::{Inspector, is_dismissed};
+use basic_agent_mirror::inspect::app::Hidden;
+use basic_agent_mirror::inspect::containers;
+use basic_agent_mirror::inspect::neighbors::Neighbor;
+use basic_agent_mirror::inspect::service::Service;
+use basic_database_types::DatabaseUrl;
 
 use crate::error::{Error, Result, about, refuse};
-use crate::node::NO_DATABASE;
-use crate::node::{NewNode, flag, quoted};
+use crate::node::{NO_DATABASE, NewNode, flag, quoted};
 use crate::systemd::units;
 pub(crate) use account::AgentAccount;
 pub(crate) use client::Client;

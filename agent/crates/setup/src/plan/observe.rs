@@ -3,14 +3,15 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use basic_agent_host::facts::observe;
-use basic_agent_host::process::Process;
-use basic_agent_host::sockets;
-use basic_agent_inspect::app::{App, Hidden, Usage};
-use basic_agent_inspect::files::Files;
-use basic_agent_inspect::inventory::scan::Scans;
-use basic_agent_inspect::roots::{Account, Roots, program_names};
-use basic_agent_inspect::service::Server;
+use basic_agent_mirror::inspect::account::Account;
+use basic_agent_mirror::inspect::app::{App, Hidden, Usage};
+use basic_agent_mirror::inspect::files::Files;
+use basic_agent_mirror::inspect::roots::{Roots, program_names};
+use basic_agent_mirror::inspect::service::Server;
+use basic_agent_mirror::inventory::scan::Scans;
+use basic_os::host::facts::observe;
+use basic_os::host::process::Process;
+use basic_os::host::sockets;
 
 use super::client::Client;
 use super::configuration::Configuration;

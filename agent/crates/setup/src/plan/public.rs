@@ -2,9 +2,9 @@
 //!
 //! Those decisions examine the app where it is now, so the settings change only afterwards.
 
+use basic_agent_cluster::settings::choices::Choices;
 use basic_agent_config::{Config, HttpUrl};
-use basic_agent_inspect::app::App;
-use basic_agent_wiring::choices::Choices;
+use basic_agent_mirror::inspect::app::App;
 
 use super::decisions::Plan;
 use super::{Origin, Request, Result, group};
@@ -12,9 +12,9 @@ use crate::configure::edits;
 use crate::error::Error;
 use crate::node::{NewNode, flag};
 use crate::public::install::{self, Source};
+use crate::public::proxy_mode::Moved;
 use crate::public::site::SiteFiles;
-use crate::public::{access, passthrough};
-use crate::public::{decide, project};
+use crate::public::{access, decide, passthrough, project};
 
 /// With `init --public`, the site's own ports replace the default address of the app.
 pub(crate) fn locate_app(request: &mut Request) -> Result<()> {
@@ -151,7 +151,12 @@ fn followed(
         .filter(|_| is_wanted)
         .map(SiteFiles::parse)
         .transpose();
-    let site = site.map_err(|error| Error::Failed(error.to_string()))?;
+    let mut site = site.map_err(|error| Error::Failed(error.to_string()))?;
+    if let Some((site, recovery)) = site.as_mut().zip(request.recovery())
+        && let Some(moved) = Moved::of(recovery)?
+    {
+        moved.convert_site(site);
+    }
     let lacks_code = choices.version.is_some() || request.recovery().is_some();
     Ok(site.map(|it| (it, Source::Joining { lacks_code })))
 }

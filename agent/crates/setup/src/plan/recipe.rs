@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use basic_agent_host::files::PathFacts as _;
-use basic_agent_inspect::recipes::all;
-use basic_agent_inspect::roots::program_names;
+use basic_agent_mirror::inspect::recipes::all;
+use basic_agent_mirror::inspect::roots::program_names;
+use basic_os::host::files::PathFacts as _;
 use basic_os::paths::Intent;
 use toml_edit::{Item, Table, value};
 

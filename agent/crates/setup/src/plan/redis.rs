@@ -5,14 +5,13 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use basic_agent_cluster::stores::redis::settings;
 use basic_agent_config::{Config, RedisConfig, SET};
-use basic_agent_host::facts::observe_secret;
-use basic_agent_host::redact::HIDDEN;
-use basic_agent_host::sockets::{self, Address};
-use basic_agent_inspect::service::{Server, Service};
-use basic_agent_wiring::redis::settings;
-use basic_os::paths;
-use basic_primary::redis;
+use basic_agent_mirror::inspect::service::{Server, Service};
+use basic_os::host::facts::observe_secret;
+use basic_os::host::files::secret_text;
+use basic_os::host::redact::HIDDEN;
+use basic_os::host::sockets::{self, Address};
 use serde::{Deserialize, Serialize};
 use toml_edit::Array;
 
@@ -30,7 +29,7 @@ pub(super) const VERSION_MIN: u32 = 7;
 /// A running server that the agent can take over.
 pub(crate) struct LocalRedis {
     /// The server's address, with the login that it accepts.
-    access: redis::Config,
+    access: basic_redis::Config,
     server: Server,
     unit: String,
     command: Vec<String>,
@@ -203,7 +202,7 @@ pub(crate) fn follow(plan: &mut Plan, request: &Request, why: &str) -> Result<()
     let words = command.into_iter().flatten().filter_map(|it| it.as_str());
     access.command = words.map(str::to_owned).collect();
     if request.checks && !request.has("redis.command") {
-        let refused = |error: basic_sql::Error| {
+        let refused = |error: basic_database_types::Error| {
             refuse(
                 format!("the cluster replicates Redis, but {error}"),
                 error.next,
@@ -225,7 +224,7 @@ impl LocalRedis {
     /// Tries `passwords` and the server's own, unless `access` has one.
     fn of(
         server: &Server,
-        mut access: redis::Config,
+        mut access: basic_redis::Config,
         passwords: Vec<String>,
     ) -> Result<Self, Obstacle> {
         let process = &server.process;
@@ -306,7 +305,7 @@ impl LocalRedis {
 }
 
 fn log_in(
-    mut access: redis::Config,
+    mut access: basic_redis::Config,
     mut passwords: Vec<String>,
     command: &[String],
 ) -> Result<Login, String> {
@@ -326,7 +325,7 @@ fn log_in(
     })
 }
 
-fn call(access: &redis::Config, words: &[&str]) -> Result<String, String> {
+fn call(access: &basic_redis::Config, words: &[&str]) -> Result<String, String> {
     let reply = block_on(access.call(words));
     (reply.map_err(|it| it.to_string())?).map_err(|it| it.message)
 }
@@ -394,7 +393,7 @@ fn own_password(command: &[String]) -> Option<String> {
     if let Some(pair) = command.windows(2).rfind(|pair| pair[0] == "--requirepass") {
         return Some(pair[1].clone());
     }
-    let text = paths::read_to_string(command.get(1)?).ok()?;
+    let text = secret_text(command.get(1)?.as_ref());
     let value = text
         .lines()
         .rev()

@@ -3,15 +3,15 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use basic_agent_host::files::PathFacts as _;
-use basic_agent_host::process::Process;
-use basic_agent_host::sockets::Address;
-use basic_agent_host::system;
-use basic_agent_inspect::names::file_name;
-use basic_agent_inspect::roots::Account;
-use basic_agent_inspect::service::{Server, Service};
-use basic_primary::logins::{self, Transport};
-use basic_primary::versions;
+use basic_agent_mirror::inspect::account::Account;
+use basic_agent_mirror::inspect::service::{Server, Service};
+use basic_database::logins::{self, Transport};
+use basic_database::versions;
+use basic_os::host::files::PathFacts as _;
+use basic_os::host::names::file_name;
+use basic_os::host::process::Process;
+use basic_os::host::sockets::Address;
+use basic_os::host::system;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use toml_edit::Array;
 
@@ -84,7 +84,7 @@ impl LocalServer {
     /// A command that runs statements as an administrator of the server at this port, if one runs and admits that.
     pub(super) fn administrator_at(port: u16) -> Option<Vec<String>> {
         let used = Address::Ip(([127, 0, 0, 1], port).into());
-        let servers = Server::all(&basic_agent_host::sockets::streams());
+        let servers = Server::all(&basic_os::host::sockets::streams());
         let server = servers
             .into_iter()
             .find(|it| it.service.is_sql() && it.is_at(&used))?;

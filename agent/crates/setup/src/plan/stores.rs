@@ -6,17 +6,17 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use basic_agent_host::facts::observe;
-use basic_agent_host::files::{self, Format};
-use basic_agent_host::process::Process;
-use basic_agent_host::sockets::{self, Address};
-use basic_agent_inspect::app::{App, Usage};
-use basic_agent_inspect::containers;
-use basic_agent_inspect::names::{self, file_name};
-use basic_agent_inspect::neighbors::{self, Neighbor};
-use basic_agent_inspect::service::{Server, Service};
+use basic_agent_mirror::inspect::app::{App, Usage};
+use basic_agent_mirror::inspect::containers;
+use basic_agent_mirror::inspect::neighbors::{self, Neighbor};
+use basic_agent_mirror::inspect::service::{Server, Service};
+use basic_database_types::DatabaseUrl;
 use basic_membership::Identity;
-use basic_sql::DatabaseUrl;
+use basic_os::host::facts::observe;
+use basic_os::host::files::{self, Format};
+use basic_os::host::names::{self, file_name};
+use basic_os::host::process::Process;
+use basic_os::host::sockets::{self, Address};
 use toml_edit::{Array, Item, Table};
 
 use super::decisions::Plan;

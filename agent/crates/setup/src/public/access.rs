@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use basic_agent_config::Config;
-use basic_agent_host::sockets::has_ipv6;
+use basic_os::host::sockets::has_ipv6;
 
 use super::configuration::Configuration;
 use super::decide::{Decided, Present};

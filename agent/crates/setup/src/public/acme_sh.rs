@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use basic_agent_config::Config;
-use basic_agent_inspect::crontab::{self, Line, Task};
-use basic_agent_inspect::front::text::Text;
-use basic_agent_inspect::roots::{entries, matching};
-use basic_agent_inspect::site::renewal::{ACME_SH, assignments, words};
+use basic_agent_mirror::inspect::crontab::{self, Line, Task};
+use basic_agent_site::front::text::Text;
+use basic_agent_site::renewal::{ACME_SH, assignments, words};
 use basic_os::atomic::directory_of;
+use basic_os::host::listing::{entries, matching};
 use toml_edit::Array;
 
 use super::configuration::Configuration;

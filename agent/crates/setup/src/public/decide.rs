@@ -6,9 +6,9 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
 use basic_agent_config::{Config, ForwardedPort, Installation};
-use basic_agent_host::sockets::Address;
-use basic_agent_inspect::app::Hidden;
-use basic_agent_inspect::coverage::Inspector;
+use basic_agent_mirror::coverage::Inspector;
+use basic_agent_mirror::inspect::app::Hidden;
+use basic_os::host::sockets::Address;
 use toml_edit::{Array, DocumentMut, Value};
 
 use super::configuration::Configuration;

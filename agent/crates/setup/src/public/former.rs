@@ -80,11 +80,11 @@ pub(crate) fn forget(settings: &mut DocumentMut) -> Result<bool> {
     Ok(is_passthrough || !moved.is_empty() || proxied.is_some())
 }
 
-fn number(value: &Value) -> Option<u16> {
+pub(super) fn number(value: &Value) -> Option<u16> {
     value.to_string().trim().trim_matches('"').parse().ok()
 }
 
-fn pair(value: &Value) -> Option<(u16, u16)> {
+pub(super) fn pair(value: &Value) -> Option<(u16, u16)> {
     let (port, local) = value.as_str()?.split_once(':')?;
     port.parse().ok().zip(local.parse().ok())
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use basic_agent_cluster::settings::ownership::NamedAccess;
 use basic_agent_config::{Config, WebServerKind};
-use basic_agent_inspect::front::text::Text;
-use basic_agent_inspect::names::{self, file_name};
-use basic_agent_wiring::ownership::NamedAccess;
+use basic_agent_site::front::text::Text;
 use basic_os::atomic::directory_of;
+use basic_os::host::names::{self, file_name};
 
 use super::configuration::Configuration;
 use super::server::{self, HTTP, HTTPS, WebServer};
@@ -89,7 +89,7 @@ pub(crate) fn plan(site: &SiteFiles, source: Source, settings: &Config) -> Resul
     let has_site = own
         .sites
         .iter()
-        .any(|it| super::site::leads_to_app(it, settings));
+        .any(|it| basic_agent_site::configuration::leads_to_app(it, settings));
     if !planner.is_whole && has_site {
         planner.compare()?;
     } else {

@@ -3,7 +3,7 @@
 //! Every program keeps its files and its ports, and the kernel diverts the visitors to the agent, which passes their
 //! connections on unread. Only a container's port moves to loopback.
 //!
-//! What the host has is read by [`basic_agent_inspect::site`]. Here are the decisions:
+//! What the host has is read by [`basic_agent_site`]. Here are the decisions:
 //!
 //! - `decide`, `passthrough`, `web`, `project`: the settings and the refusals, for `init` and for `configure`.
 //! - `access`: who could reach the site before, so that nobody new can afterwards.
@@ -11,6 +11,7 @@
 //! - `install`: the steps that put the server's files on another host.
 //! - `acme_sh`, `renewals`: keep the certificates' renewals working on every writer.
 //! - `former`: the settings that `uninstall` has kept, without these decisions.
+//! - `proxy_mode`: converts a backup of the removed mode that moved the web server.
 
 pub(crate) mod access;
 mod acme_sh;
@@ -19,6 +20,7 @@ pub(crate) mod former;
 pub(crate) mod install;
 pub(crate) mod passthrough;
 pub(crate) mod project;
+pub(crate) mod proxy_mode;
 mod renewals;
 pub(crate) mod visits;
 pub(crate) mod web;
@@ -26,15 +28,15 @@ pub(crate) mod web;
 use std::path::PathBuf;
 
 use basic_agent_config::{Installation, Loaded};
-use basic_agent_inspect::app::Hidden;
+use basic_agent_mirror::inspect::app::Hidden;
 
 use crate::configure::change::Change;
 use crate::configure::edits::{self, Edit};
 use crate::error::{Result, about, refuse};
 use crate::plan::snapshot;
 use crate::{Operator, shown};
-use basic_agent_inspect::site::helper;
-pub(crate) use basic_agent_inspect::site::{
+use basic_agent_site::helper;
+pub(crate) use basic_agent_site::{
     configuration, files as site, firewall, listeners, openings, rules, server,
 };
 

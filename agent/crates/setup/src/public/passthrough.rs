@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 
+use basic_agent_cluster::os::addresses;
 use basic_agent_config::{Config, ForwardedPort, RunOn, WebServerKind};
-use basic_agent_control::os::addresses;
-use basic_agent_inspect::front::directives::Directive;
-use basic_agent_inspect::site::renewal::certbot;
+use basic_agent_site::front::directives::Directive;
+use basic_agent_site::renewal::certbot;
 
 use super::configuration::{Configuration, split_address};
 use super::decide::{Decided, Present};
@@ -155,7 +155,7 @@ fn decide_certificates(
         .secrets()
         .iter()
         .any(|path| path.starts_with(certbot::DIRECTORY))
-        || !basic_agent_inspect::roots::entries(&renewals).is_empty();
+        || !basic_os::host::listing::entries(&renewals).is_empty();
     let certificates = configuration
         .sites
         .iter()

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use basic_agent_compose::Compose;
+use basic_agent_app::compose::Compose;
 use basic_agent_config::{Config, ForwardedPort, HttpsConfig};
 use basic_os::program::Program;
 use toml_edit::Array;

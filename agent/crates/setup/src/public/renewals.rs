@@ -1,6 +1,6 @@
 //! Checks that this host has the programs with which the cluster renews its certificates.
 
-use basic_agent_inspect::site::renewal::Renewal;
+use basic_agent_site::renewal::Renewal;
 use basic_os::process::is_executable;
 use basic_os::program::Program;
 

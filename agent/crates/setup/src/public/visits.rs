@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
+use basic_agent_cluster::os::addresses;
+use basic_agent_cluster::settings::observe_tls;
 use basic_agent_config::Config;
-use basic_agent_control::os::addresses;
-use basic_agent_wiring::settings::observe_tls;
 use basic_balancer::Stream;
 use basic_balancer::get::Get;
 use serde::{Deserialize, Serialize};

@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use basic_agent_config::{Config, RunOn};
-use basic_agent_host::sockets::{self, Address};
-use basic_agent_inspect::site::renewal::certbot;
+use basic_agent_site::configuration::leads_to_app;
+use basic_agent_site::front::address_of;
+use basic_agent_site::renewal::certbot;
+use basic_os::host::files::PathFacts as _;
+use basic_os::host::sockets::{self, Address};
 use toml_edit::Array;
 
 use super::configuration::{Configuration, HostedSite};
 use super::decide::{Decided, Present};
-use super::listeners::address_of;
 use super::server::{CERTBOT_TIMERS, HTTP, HTTPS, WebServer};
-use super::site::leads_to_app;
 use crate::Refusal;
 use crate::error::{Result, about, refuse};
 use crate::plan::{Client, health};
@@ -237,7 +238,7 @@ pub(super) fn supervise_caddy(
         .map_err(about(user.as_ref()))?;
     let store = account
         .map(|it| Path::new(&it.home).join(".local/share/caddy"))
-        .filter(|it| it.is_dir());
+        .filter(|store| store.is_directory());
     match store {
         Some(store) => decided.replicate(settings, "caddy", &store, "it holds the site's certificates")?,
         None => decided.notes.push("Caddy's certificates were not found, so a new writer orders its own. Add their directory to [app] directories".to_owned()),

@@ -10,10 +10,10 @@ mod plan;
 use std::path::Path;
 
 use basic_agent_backup::restore::{Purpose, Recovery};
+use basic_agent_cluster::settings::choices::Choices;
 use basic_agent_mirror::blueprint::Blueprint;
 use basic_agent_mirror::node::Client;
 use basic_agent_mirror::snapshot::{Index, Store};
-use basic_agent_wiring::choices::Choices;
 
 pub(crate) use self::pieces::Piece;
 use crate::apply::{confirm, host_differences};

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use basic_agent_inspect::front::text::Text;
+use basic_agent_site::front::text::Text;
 use basic_os::atomic::directory_of;
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use basic_agent_compose::server::Server;
-use basic_agent_host::process::Process;
+use basic_agent_app::compose::server::Server;
+use basic_os::host::process::Process;
 use serde::{Deserialize, Serialize};
 
 use super::{Action, Reason, Role};

@@ -13,4 +13,4 @@ pub mod service;
 pub(crate) mod trial;
 pub mod update;
 
-pub(crate) use basic_agent_host::units;
+pub(crate) use basic_os::host::units;

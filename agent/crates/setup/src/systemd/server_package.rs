@@ -129,7 +129,9 @@ pub fn thaw(data_dir: &Path) -> Result<()> {
 fn mysql_data_dirs(settings: &Config) -> Vec<PathBuf> {
     let further = settings
         .further_databases()
-        .filter(|(name, _)| basic_agent_compose::server::Server::further(settings, name).is_none())
+        .filter(|(name, _)| {
+            basic_agent_app::compose::server::Server::further(settings, name).is_none()
+        })
         .filter_map(|(_, own)| mysql_data_dir(&own));
     mysql_data_dir(settings)
         .into_iter()

@@ -20,12 +20,13 @@ use crate::host::real::RealHost;
 use crate::journal::Transaction;
 use crate::node::NewNode;
 use crate::steps::{Stage, Step, Task};
+use basic_agent_cluster::client::local;
 use basic_agent_config::Config;
-use basic_agent_inspect::{fetch, names};
+use basic_database_types::Code;
 use basic_os::account::Account;
 use basic_os::atomic::directory_of;
+use basic_os::host::names;
 use basic_os::program::Program;
-use basic_sql::Code;
 
 use crate::{Error, Operator, block_on};
 
@@ -36,7 +37,7 @@ pub const DATA_DIR: &str = "/var/lib/basic-agent/basic-agent-data";
 const CONFIG_DIR: &str = "/etc/basic-agent";
 /// The unit's working directory, against which relative paths in its settings are resolved.
 pub(crate) const STATE_DIR: &str = "/var/lib/basic-agent";
-pub(crate) const UNIT: &str = basic_agent_host::units::AGENT;
+pub(crate) const UNIT: &str = basic_os::host::units::AGENT;
 pub(super) const USER_DEFAULT: &str = "basic-agent";
 /// This file sorts before the operator's own drop-ins, so those win.
 pub(crate) const DROP_IN: &str = "/etc/systemd/system/basic-agent.service.d/10-setup.conf";
@@ -111,7 +112,7 @@ pub(crate) enum ServiceError {
     #[error("`{0}` has failed: {1}")]
     Command(String, String),
     #[error("the service runs, but cannot become ready: {}\n  next: {}", .0.message, .0.next)]
-    Database(basic_sql::Error),
+    Database(basic_database_types::Error),
 }
 
 impl From<ServiceError> for Error {
@@ -424,7 +425,7 @@ fn wait_started(first: Option<&Config>, began: SystemTime) -> Result<(), Error> 
         // Before that, the previous agent may still respond.
         if let Some(config) = first
             && property("SubState")? == "start"
-            && let Some(status) = block_on(fetch::status_of(config))?
+            && let Some(status) = block_on(local::status_of(config))?
         {
             let nodes = status.database.into_iter().flat_map(|it| it.nodes);
             let own = nodes.filter(|it| it.node == status.own_id);

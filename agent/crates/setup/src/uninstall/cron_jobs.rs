@@ -1,7 +1,7 @@
 //! Turns a job that has come from a crontab line back into a crontab, for a host that never had that line.
 
+use basic_agent_app::syntax::parse_env;
 use basic_agent_config::JobSettings;
-use basic_agent_rollout::files::parse_env;
 
 use crate::error::{Result, about, refuse};
 use crate::node::line;

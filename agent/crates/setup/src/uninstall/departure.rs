@@ -7,9 +7,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use basic_agent_control::operations::{Action, Actor, OperationError, Operations};
-use basic_agent_control::rpc::{self, Rpc};
-use basic_agent_peer::Connector;
+use basic_agent_cluster::operations::{Action, Actor, OperationError, Operations};
+use basic_agent_cluster::rpc::{self, Rpc};
+use basic_peer::Connector;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use basic_agent_compose::Compose;
-use basic_agent_compose::server::{Kind, Server};
+use basic_agent_app::compose::Compose;
+use basic_agent_app::compose::server::{Kind, Server};
 use basic_agent_config::{Config, ServiceLaunch};
 use basic_os::saved;
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use basic_agent_inspect::marks::dumps_database;
+use basic_agent_mirror::inspect::marks::dumps_database;
 use basic_os::atomic::directory_of;
 
 use super::KEPT_SETTINGS;

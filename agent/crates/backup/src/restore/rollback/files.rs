@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::files::{FileId, FileRestore};
-use basic_agent_client::{Client, Target};
-use basic_agent_control::keys::data::DATA_KEYS;
-use basic_agent_rollout::files::{CONTENTS, VERSIONS};
+use basic_agent_cluster::client::{Client, Target};
+use basic_agent_cluster::keys::data::DATA_KEYS;
+use basic_agent_cluster::records::shared_files::{CONTENTS, VERSIONS};
+use basic_agent_types::Attribution;
+use basic_agent_types::files::{FileId, FileRestore};
 use basic_sync::backup::{Scratch, ScratchError};
 use basic_sync::model::Collection;
 use serde::de::DeserializeOwned;

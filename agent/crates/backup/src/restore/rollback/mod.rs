@@ -17,18 +17,19 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use basic_agent_api_types::Attribution;
-use basic_agent_api_types::access::{public_name, split_collection};
-use basic_agent_api_types::data::{Batch, BatchOperation as Operation, Op};
-use basic_agent_api_types::restore::{RollbackNote, RollbackStage};
-use basic_agent_client::{Client, ClientError, Target};
+use basic_agent_cluster::client::{Client, ClientError, Target};
+use basic_agent_types::Attribution;
+use basic_agent_types::access::{public_name, split_collection};
+use basic_agent_types::data::{Batch, BatchOperation as Operation, Op};
+use basic_agent_types::restore::{RollbackNote, RollbackStage};
 use basic_sync::backup::{Item, Manifest, Scratch, ScratchError};
 use basic_sync::model::{Change, Collection};
 use serde_json::json;
 use serde_json::value::RawValue;
 
+use crate::Error;
 use crate::file::{ArchiveError, Source, Survey, moment};
-use crate::{Console, Error};
+use basic_agent_cluster::console::Console;
 use operation::{attempts, is_about_documents};
 use sides::{Now, Then, now_ms};
 

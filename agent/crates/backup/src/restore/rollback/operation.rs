@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use basic_agent_api_types::data::{BatchOperation as Operation, Op};
-use basic_agent_client::ClientError;
+use basic_agent_cluster::client::ClientError;
+use basic_agent_types::data::{BatchOperation as Operation, Op};
 use serde::Serialize;
 use serde_json::value::RawValue;
 

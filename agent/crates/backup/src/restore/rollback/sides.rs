@@ -2,9 +2,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use basic_agent_api_types::access::public_name;
-use basic_agent_api_types::data::{DataItem, DataPage};
-use basic_agent_client::{Client, ClientError, Target};
+use basic_agent_cluster::client::{Client, ClientError, Target};
+use basic_agent_types::access::public_name;
+use basic_agent_types::data::{DataItem, DataPage};
 use basic_sync::backup::{Scratch, ScratchError};
 use basic_sync::model::{Change, Collection};
 

@@ -18,8 +18,9 @@ mod upload;
 
 use std::time::Duration;
 
-use basic_agent_api_types::autopilot::{BackupFile, KeptBackup};
-use basic_sql::{Omission, Position};
+use basic_agent_types::autopilot::{BackupFile, KeptBackup};
+use basic_database_types::Omission;
+use basic_rows::Position;
 use futures_util::{StreamExt as _, stream};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use basic_sql::Omission;
+use basic_database_types::OmissionKind;
 use jiff::Timestamp;
 
 use super::{Error, Result, Storage, Summary};
@@ -37,7 +37,7 @@ impl Storage {
 }
 
 /// Splits backups, newest first, into those that stay and the names of the others. One expires only if it is older than
-/// `limit`, `keep` newer ones of the same cluster and database stay, and one of those omits no more than it does.
+/// `limit`, `keep` newer ones of the same cluster and database stay, and those replace it.
 fn expire(
     backups: Vec<(String, Summary)>,
     keep: usize,
@@ -46,14 +46,15 @@ fn expire(
     let mut kept = Vec::<Summary>::new();
     let mut expired = Vec::new();
     for (name, summary) in backups {
-        let successors = kept.iter().filter(|it| {
-            it.owner == summary.owner && it.position.shares_lineage(&summary.position)
+        let successors = kept.iter().filter(|newer| {
+            newer.owner == summary.owner && newer.position.shares_lineage(&summary.position)
         });
         let is_superseded = summary.taken < limit
             && successors.clone().count() >= keep
-            && successors
-                .clone()
-                .any(|it| !Omission::lacks_more(&it.omissions(), &summary.omissions()));
+            && is_replaced(
+                &failures(&summary),
+                &Vec::from_iter(successors.map(failures)),
+            );
         if is_superseded {
             expired.push(name);
         } else {
@@ -63,8 +64,29 @@ fn expire(
     (kept, expired)
 }
 
+/// Whether newer backups replace an older one. Each is given by what it has failed to read.
+///
+/// The last complete backup stays, and so does the last copy of anything. That is bounded, because each backup that stays
+/// for a last copy shortens the list of what all newer ones lack.
+fn is_replaced(own: &HashSet<String>, newer: &[HashSet<String>]) -> bool {
+    let Some(newest) = newer.first() else {
+        return false;
+    };
+    let is_last_complete = own.is_empty() && !newer.iter().any(HashSet::is_empty);
+    let is_last_copy = |what: &String| newer.iter().all(|failed| failed.contains(what));
+    !is_last_complete && !newest.difference(own).any(is_last_copy)
+}
+
+fn failures(summary: &Summary) -> HashSet<String> {
+    let omissions = summary.omissions().into_iter();
+    let failed = omissions.filter(|omission| omission.kind == OmissionKind::Failed);
+    failed.map(|omission| omission.what).collect()
+}
+
 #[cfg(test)]
 mod tests {
+    use basic_database_types::Omission;
+
     use super::super::index::Tag;
     use super::*;
     use crate::storage::Id;
@@ -125,6 +147,37 @@ mod tests {
     fn a_backup_expires_only_beyond_both_the_age_and_the_count() {
         assert_eq!(expired(&[("a", 0); 4], 1, 3), ["3"]);
         assert_eq!(expired(&[("a", 0); 4], 2, 0), ["2", "3"]);
+    }
+
+    /// Each backup is the files that it has failed to read, one letter each, newest first. Returns those that stay.
+    fn staying(backups: &[&str]) -> Vec<String> {
+        let backups = backups.iter().map(|files| {
+            let failed = files.chars().map(|file| Omission::failed(file, "denied"));
+            let summary = Summary {
+                omissions: Some(failed.collect()),
+                ..Summary::default()
+            };
+            (String::new(), summary)
+        });
+        let kept = expire(backups.collect(), 1, Timestamp::MAX).0;
+        let files = |summary: &Summary| {
+            summary
+                .omissions()
+                .into_iter()
+                .map(|file| file.what)
+                .collect()
+        };
+        kept.iter().map(files).collect()
+    }
+
+    #[test]
+    fn backups_that_each_omit_another_file_expire_but_no_last_copy_does() {
+        assert_eq!(staying(&["a", "b", "c", "d", "e"]), ["a", "b"]);
+        assert_eq!(staying(&["a", "b", "c", "", "d", ""]), ["a", "b", ""]);
+        assert_eq!(
+            staying(&["ab", "ac", "ad", "ae", "bf", "g"]),
+            ["ab", "ac", "bf"]
+        );
     }
 
     #[test]

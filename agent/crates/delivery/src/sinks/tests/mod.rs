@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::routing::post;
+use basic_agent_cluster::records::{Batch, Records};
+use basic_agent_cluster::testing::replica;
 use basic_agent_config::{Config, Sources};
-use basic_agent_control::records::{Batch, Records};
-use basic_agent_control::testing::replica;
 use basic_sync::model::document::Action;
 use basic_sync::model::{Collection, Key};
 use basic_sync::net::Handle;

@@ -4,8 +4,8 @@ use basic_sync::model::Collection;
 
 use super::*;
 use crate::sync_tasks::table::tests::record;
-use basic_agent_control::records::Records;
-use basic_agent_control::testing::records;
+use basic_agent_cluster::records::Records;
+use basic_agent_cluster::testing::records;
 
 fn document() -> Key {
     Key::new(Collection::new("users").unwrap(), "u1").unwrap()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use basic_agent_api_types::tasks::{Status, TaskView};
+use basic_agent_types::tasks::{Status, TaskView};
 use basic_sync::model::{Dot, Key};
 
 use super::super::queue::Queue;

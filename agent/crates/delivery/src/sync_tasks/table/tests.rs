@@ -1,6 +1,6 @@
 //! A task's lifecycle in the task table.
 
-use basic_agent_api_types::tasks::Told;
+use basic_agent_types::tasks::Told;
 use basic_sync::model::{Collection, Epoch, Origin, ReplicaId};
 
 use super::*;

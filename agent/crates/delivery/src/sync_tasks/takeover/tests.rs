@@ -1,6 +1,6 @@
 //! A one-node cluster with tasks left by a removed node.
 
-use basic_agent_api_types::tasks::Counts;
+use basic_agent_types::tasks::Counts;
 use basic_membership::{Directive, JoinMark};
 use basic_sync::model::document::Action;
 use basic_sync::protocol::Operation;
@@ -9,10 +9,10 @@ use tokio::time::timeout;
 use super::*;
 use crate::sync_tasks::SyncTasks;
 use crate::sync_tasks::table::tests::record;
+use basic_agent_cluster::instrumentation::TaskFigures as _;
+use basic_agent_cluster::records::Records;
+use basic_agent_cluster::testing::{cluster, replica};
 use basic_agent_config::{Config, Sources};
-use basic_agent_control::records::Records;
-use basic_agent_control::testing::cluster;
-use basic_agent_control::testing::replica;
 
 /// Long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -21,7 +21,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_api_types::event_kind::Kind;
+use basic_agent_types::event_kind::Kind;
 use basic_membership::{Cluster, Incarnation, Member, MemberState, NodeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -30,7 +30,7 @@ use tracing::debug;
 use super::record::Record;
 use basic_agent_config::{EventsConfig, HooksOn};
 
-use basic_agent_control::os::subprocess::CommandHook;
+use basic_agent_cluster::os::subprocess::CommandHook;
 use queue::Queue;
 use webhook::Webhook;
 use worker::{Hook, Worker};

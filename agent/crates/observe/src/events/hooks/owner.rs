@@ -22,7 +22,7 @@ pub(super) fn of<'a>(
 }
 
 fn score(record: &Record, agent: &NodeId) -> [u8; 32] {
-    basic_agent_control::owner::score(&[
+    basic_agent_cluster::owner::score(&[
         record.fact.node.as_str(),
         record.fact.kind.as_str(),
         agent.as_str(),

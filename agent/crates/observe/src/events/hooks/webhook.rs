@@ -5,17 +5,17 @@
 
 use std::time::Duration;
 
+use basic_agent_cluster::outbound::retry::RetryPolicy;
+use basic_agent_cluster::outbound::system_roots::NoRoots;
+use basic_agent_cluster::outbound::{Client, SetupError, Url};
 use basic_agent_config::WebhookUrl;
-use basic_agent_http::retry::RetryPolicy;
-use basic_agent_http::system_roots::NoRoots;
-use basic_agent_http::{Client, SetupError, Url};
 use http::Method;
 use http::header::CONTENT_TYPE;
 use rustls::pki_types::InvalidDnsNameError;
 
 use super::payload::Payload;
 
-pub(super) use basic_agent_http::Error as WebhookError;
+pub(super) use basic_agent_cluster::outbound::Error as WebhookError;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY: RetryPolicy = RetryPolicy::unlimited(Duration::from_secs(1), Duration::from_secs(40));

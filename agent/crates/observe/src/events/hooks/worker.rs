@@ -11,7 +11,7 @@ use super::queue::Queue;
 use super::statistics::{Counters, HookStatus};
 use super::webhook::{Webhook, WebhookError};
 use super::{Job, QUEUE_MAX};
-use basic_agent_control::os::subprocess::{CommandError, CommandHook};
+use basic_agent_cluster::os::subprocess::{CommandError, CommandHook};
 
 /// One in this many dropped events is logged.
 const DROPPED_LOGGED: u64 = 100;

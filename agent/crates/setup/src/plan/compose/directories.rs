@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use basic_agent_compose::engine::MountPoint;
-use basic_agent_host::files::PathFacts as _;
-use basic_agent_inspect::inventory::code::{Code, is_shipped_code};
-use basic_agent_inspect::mounted::Nature;
-use basic_agent_inspect::names::{self, file_name};
-use basic_agent_inspect::roots::children;
-use basic_agent_inspect::volumes::{files_in, is_disposable, is_sqlite};
+use basic_agent_app::compose::engine::MountPoint;
+use basic_agent_mirror::inspect::mounted::Nature;
+use basic_agent_mirror::inspect::volumes::{files_in, is_disposable, is_sqlite};
+use basic_agent_mirror::inventory::code::{Code, is_shipped_code};
+use basic_os::host::files::PathFacts as _;
+use basic_os::host::listing::children;
+use basic_os::host::names::{self, file_name};
 use toml_edit::InlineTable;
 
 use super::{Found, Plan, Request, Result, as_text, refuse};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use basic_agent_host::files::PathFacts as _;
+use basic_os::host::files::PathFacts as _;
 use toml_edit::Array;
 
 use super::{Found, Plan, Request, Result, engine, program, refuse};

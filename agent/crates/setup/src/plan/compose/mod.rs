@@ -14,15 +14,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{env, io};
 
-use basic_agent_compose::Compose;
-use basic_agent_compose::engine::{Container, Engine, Listed, PROJECT_LABEL, Summary};
-use basic_agent_compose::overrides::{self, AUTOMATIC_FILES};
-use basic_agent_compose::project::Project;
-use basic_agent_host::files::PathFacts as _;
-use basic_agent_host::process::Process;
-use basic_agent_host::system;
-use basic_agent_inspect::{mounted, volumes};
-use basic_os::paths;
+use basic_agent_app::compose::Compose;
+use basic_agent_app::compose::engine::{Container, Engine, Listed, PROJECT_LABEL, Summary};
+use basic_agent_app::compose::overrides::{self, AUTOMATIC_FILES};
+use basic_agent_app::compose::project::Project;
+use basic_agent_mirror::inspect::{mounted, volumes};
+use basic_os::host::files::{PathFacts as _, secret_text};
+use basic_os::host::process::Process;
+use basic_os::host::system;
 use basic_os::program::Program;
 use toml_edit::{Array, Table, value};
 
@@ -195,7 +194,7 @@ fn locate(plan: &mut Plan, request: &Request, engine: &Engine, app: &Summary) ->
             .map_or(path.to_owned(), |it| it.display().to_string())
     };
     let files = Vec::from_iter(label("config_files").split(',').map(relative));
-    let variables = paths::read_to_string(directory.join(".env")).unwrap_or_default();
+    let variables = secret_text(&directory.join(".env"));
     let is_automatic = matches!(&files[..], [file] if DEFAULT_FILES.contains(&&**file))
         && !AUTOMATIC_FILES
             .iter()
@@ -436,7 +435,7 @@ impl Found {
     }
 
     /// For a name that is known to be in the project.
-    fn service(&self, name: &str) -> &basic_agent_compose::project::Service {
+    fn service(&self, name: &str) -> &basic_agent_app::compose::project::Service {
         &self.project.services[name]
     }
 
@@ -444,8 +443,7 @@ impl Found {
     fn finish(&self, plan: &mut Plan) -> Result<()> {
         let config = &self.compose.config;
         let path = self.compose.override_path();
-        let exists = |error: std::io::Error| error.kind() != std::io::ErrorKind::NotFound;
-        if paths::read_to_string(&path).map_or_else(exists, |text| !overrides::is_own(&text)) {
+        if path.is_present() && !overrides::is_own(&secret_text(&path)) {
             let what = format!("{} is not the agent's file", path.display());
             return Err(refuse(
                 what,

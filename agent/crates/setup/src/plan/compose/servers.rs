@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use basic_agent_compose::Compose;
-use basic_agent_compose::engine::Container;
-use basic_agent_compose::server::{Kind, SUBDIRECTORY};
-use basic_agent_host::files::PathFacts as _;
-use basic_agent_host::process::Process;
-use basic_agent_host::sockets::{self, Address};
-use basic_agent_inspect::names::STATEFUL;
-use basic_agent_inspect::service::Service;
-use basic_os::paths;
-use basic_primary::{redis, versions};
-use basic_sql::DatabaseUrl;
+use basic_agent_app::compose::Compose;
+use basic_agent_app::compose::engine::Container;
+use basic_agent_app::compose::server::{Kind, SUBDIRECTORY};
+use basic_agent_mirror::inspect::service::Service;
+use basic_database::versions;
+use basic_database_types::DatabaseUrl;
+use basic_os::host::files::{PathFacts as _, secret_text};
+use basic_os::host::names::STATEFUL;
+use basic_os::host::process::Process;
+use basic_os::host::sockets::{self, Address};
 use percent_encoding::percent_decode_str;
 
 use super::slots::{self, Candidate, Preference, Slot};
@@ -511,7 +510,7 @@ fn decide_redis(
         format!("its data will be in {}", data_dir.display()),
     );
 
-    let mut access = redis::Config {
+    let mut access = basic_redis::Config {
         host: server
             .container
             .addresses()
@@ -520,7 +519,7 @@ fn decide_redis(
             .unwrap_or_default(),
         port: server.port,
         password_file: request.value("redis.password_file").map(PathBuf::from),
-        ..redis::Config::default()
+        ..basic_redis::Config::default()
     };
     let mut passwords = redis_passwords(found, server);
     let info = loop {
@@ -569,9 +568,7 @@ fn redis_passwords(found: &Found, server: &Running<'_>) -> Vec<String> {
         .iter()
         .find(|it| it.ends_with(".conf"))
         .and_then(|it| server.container.host_path(it.as_ref()));
-    let text = file
-        .and_then(|it| paths::read_to_string(it).ok())
-        .unwrap_or_default();
+    let text = file.as_deref().map(secret_text).unwrap_or_default();
     let words = Vec::from_iter(
         text.split_whitespace()
             .chain(command.iter().flat_map(|it| it.split_whitespace())),

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use basic_agent_compose::engine::{Listed, MountPoint};
-use basic_agent_compose::project::{Project, ServiceVolume};
-use basic_agent_host::files::PathFacts as _;
-use basic_agent_host::process::Process;
-use basic_agent_inspect::containers::neighbors;
-use basic_agent_inspect::names::STATEFUL;
-use basic_agent_inspect::service::Service;
+use basic_agent_app::compose::engine::{Listed, MountPoint};
+use basic_agent_app::compose::project::{Project, ServiceVolume};
+use basic_agent_mirror::inspect::containers::neighbors;
+use basic_agent_mirror::inspect::service::Service;
+use basic_os::host::files::PathFacts as _;
+use basic_os::host::names::STATEFUL;
+use basic_os::host::process::Process;
 
 use super::{Found, Request, Result, refusal, refuse};
 use crate::block_on;

@@ -4,8 +4,8 @@
 mod tests;
 
 use basic_agent_config::{Config, SET};
-use basic_agent_host::facts::{Purpose, Snapshot, Unknown};
-use basic_agent_host::redact;
+use basic_os::host::facts::{Purpose, Snapshot, Unknown};
+use basic_os::host::redact;
 use serde::{Deserialize, Serialize};
 
 use super::{Origin, Request};

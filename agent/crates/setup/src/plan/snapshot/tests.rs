@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use basic_agent_host::facts::observe;
+use basic_os::host::facts::observe;
 use flate2::read::GzDecoder;
 
 use super::*;
@@ -21,7 +21,7 @@ fn recorded() -> Vec<(PathBuf, Report)> {
         )
     };
     let all = Vec::from_iter(
-        basic_agent_inspect::roots::matching(&directory.join("*.json.gz"))
+        basic_os::host::listing::matching(&directory.join("*.json.gz"))
             .into_iter()
             .map(read),
     );
@@ -118,4 +118,37 @@ fn a_fact_that_is_denied_or_dismissed_gives_a_warning() {
             .is_some()
     );
     assert_eq!(judge(&Snapshot::default(), &|_| false).unwrap(), None);
+}
+
+/// A direct read would escape the snapshot, so its failure could make the plan smaller in silence.
+#[test]
+fn a_plan_reads_files_only_as_facts() {
+    const DIRECT: [&str; 9] = [
+        "fs::",
+        "File::open",
+        "paths::read",
+        "paths::open",
+        ".exists()",
+        ".is_dir()",
+        ".is_file()",
+        ".canonicalize(",
+        "metadata()",
+    ];
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    for pattern in [
+        "plan/*.rs",
+        "plan/compose/*.rs",
+        "public/decide.rs",
+        "public/passthrough.rs",
+        "public/web.rs",
+    ] {
+        let files = basic_os::host::listing::matching(&source.join(pattern));
+        assert!(!files.is_empty(), "{pattern}");
+        for path in files {
+            let text = fs::read_to_string(&path).unwrap();
+            let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+            let found = DIRECT.iter().find(|call| code.contains(*call));
+            assert_eq!(found, None, "use basic_os::host::files in {path:?}");
+        }
+    }
 }

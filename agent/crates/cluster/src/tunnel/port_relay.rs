@@ -1,0 +1,183 @@
+//! Copies the bytes of one forwarded connection, and ends it at a good moment when its service is about to stop.
+//!
+//! The protocol is unknown and may be encrypted, so the moment follows from who has spoken last. A client that has had a
+//! response and is silent is between two requests. Its client then sees the close of an idle connection, which
+//! browsers and libraries expect, and it connects again.
+
+use std::io;
+use std::pin::{Pin, pin};
+use std::time::Duration;
+
+use basic_balancer::Stream;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, split};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use crate::stores::hold::Holds;
+use crate::tunnel::relay::read_chunk;
+
+/// The most bytes that are copied at once.
+pub const CHUNK: usize = 32 << 10;
+const IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
+/// How long a client may go on sending after the service has closed its side.
+const LINGER_MAX: Duration = Duration::from_secs(10);
+/// While closing, a connection that has been silent this long after a response is ended ...
+pub const QUIET: Duration = Duration::from_millis(500);
+/// ... and usually after this time, a busy one is ended before its next request is passed on.
+pub const BUSY_MAX: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Turn {
+    /// Nothing has been sent yet, or the last bytes were the service's.
+    Client,
+    /// The service has yet to respond.
+    Service,
+    /// A part of the response is on its way to the client.
+    Delivery,
+}
+
+struct Progress {
+    turn: Turn,
+    since: Instant,
+    /// From this time on, no further request is passed on.
+    deadline: Option<Instant>,
+}
+
+impl Progress {
+    fn enter(&mut self, turn: Turn) {
+        self.turn = turn;
+        self.since = Instant::now();
+    }
+
+    fn is_between_requests(&self) -> bool {
+        self.turn == Turn::Client && self.since.elapsed() >= QUIET
+    }
+
+    fn refuses_request(&self) -> bool {
+        self.turn == Turn::Client
+            && self
+                .deadline
+                .is_some_and(|deadline| deadline <= Instant::now())
+    }
+}
+
+/// With `holds`, the service's bytes wait until the files and the commits before them are on the other nodes.
+/// After an error, a response may be incomplete. `closing` returns how long a busy connection may still pass requests on.
+///
+/// A future is compiled in the crate that polls it, unless it is boxed. Its callers are built for size, and this crate
+/// for speed.
+#[inline(never)]
+pub fn run<'a>(
+    client: &'a mut dyn Stream,
+    server: &'a mut dyn Stream,
+    closing: Pin<&'a mut (dyn Future<Output = Duration> + Send + 'a)>,
+    holds: Option<&'a Holds>,
+) -> BoxFuture<'a, io::Result<()>> {
+    Box::pin(relay(client, server, closing, holds))
+}
+
+async fn relay(
+    client: impl AsyncRead + AsyncWrite,
+    server: impl AsyncRead + AsyncWrite,
+    closing: impl Future<Output = Duration>,
+    holds: Option<&Holds>,
+) -> io::Result<()> {
+    let progress = Mutex::new(Progress {
+        turn: Turn::Client,
+        since: Instant::now(),
+        deadline: None,
+    });
+    let (from_client, to_client) = split(client);
+    let (from_server, to_server) = split(server);
+    let copying = async {
+        let mut requests = pin!(copy_requests(from_client, to_server, &progress));
+        let mut responses = pin!(copy_responses(from_server, to_client, &progress, holds));
+        tokio::select! {
+            outcome = &mut requests => {
+                outcome?;
+                responses.await
+            }
+            outcome = &mut responses => {
+                outcome?;
+                // Closing a socket with unread bytes would reset it, and could discard the response.
+                let _ = timeout(LINGER_MAX, requests).await;
+                Ok(())
+            }
+        }
+    };
+    let idle = async {
+        loop {
+            let deadline = progress.lock().since + IDLE_MAX;
+            if deadline <= Instant::now() {
+                return;
+            }
+            sleep_until(deadline).await;
+        }
+    };
+    let drained = async {
+        let grace = closing.await;
+        progress.lock().deadline = Some(Instant::now() + grace);
+        while !progress.lock().is_between_requests() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        outcome = copying => outcome,
+        () = idle => Ok(()),
+        () = drained => Ok(()),
+    }
+}
+
+async fn copy_requests(
+    mut client: impl AsyncRead + Unpin,
+    mut server: impl AsyncWrite + Unpin,
+    progress: &Mutex<Progress>,
+) -> io::Result<()> {
+    let mut is_writable = true;
+    while let buffer = read_chunk::<CHUNK>(&mut client).await?
+        && !buffer.is_empty()
+    {
+        {
+            let mut progress = progress.lock();
+            if progress.refuses_request() {
+                return Err(io::ErrorKind::ConnectionAborted.into());
+            }
+            progress.enter(Turn::Service);
+        }
+        // A service that has stopped reading may have responded already.
+        is_writable = is_writable && pass(&mut server, &buffer).await.is_ok();
+    }
+    let _ = server.shutdown().await;
+    Ok(())
+}
+
+async fn copy_responses(
+    mut server: impl AsyncRead + Unpin,
+    mut client: impl AsyncWrite + Unpin,
+    progress: &Mutex<Progress>,
+    holds: Option<&Holds>,
+) -> io::Result<()> {
+    let mut covered = std::time::Instant::now();
+    while let buffer = read_chunk::<CHUNK>(&mut server).await?
+        && !buffer.is_empty()
+    {
+        progress.lock().enter(Turn::Delivery);
+        if let Some(holds) = holds {
+            let since = std::mem::replace(&mut covered, std::time::Instant::now());
+            holds.hold_unread(since).await.map_err(io::Error::other)?;
+        }
+        pass(&mut client, &buffer).await?;
+        let mut progress = progress.lock();
+        if progress.turn == Turn::Delivery {
+            progress.enter(Turn::Client);
+        }
+    }
+    client.shutdown().await
+}
+
+async fn pass(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    to.write_all(bytes).await?;
+    to.flush().await
+}

@@ -1,0 +1,407 @@
+//! Keeps inspecting this node's app, and reports its state that no setting covers.
+//!
+//! A *sample* looks at all processes, sockets, units and crontabs, and walks the app's directories. A service takes one
+//! only when something may have changed. Any other agent has no signals, and takes one at intervals.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use super::Inspector;
+use super::activity::Activity;
+use super::pacing::{Pacing, Reason};
+use crate::inspect::app::Hidden;
+use crate::inspect::findings;
+use crate::inventory::observer::Observer;
+use crate::inventory::{self, Scope};
+use basic_agent_cluster::advice;
+use basic_agent_cluster::backups::unreplicated;
+use basic_agent_cluster::instrumentation::{Encoder, Monitored};
+use basic_agent_cluster::records::Records;
+use basic_agent_config::{Config, Loaded, RunOn};
+use basic_agent_site::listeners::Listener;
+use basic_agent_types::finding::{Finding, Kind};
+use basic_agent_types::inspection::{Inspection, InventoryClass as Class};
+use basic_agent_types::rfc3339;
+use basic_directories::Directories;
+use basic_membership::Cluster;
+use basic_os::host::facts::{Purpose, Snapshot};
+use basic_os::host::signals::Validity;
+use tokio::sync::{Notify, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tracing::debug;
+
+const FIRST_DELAY: Duration = Duration::from_secs(2);
+/// How often the signals are read.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// News often comes in bursts.
+const NEWS_DELAY: Duration = Duration::from_secs(1);
+/// Further findings appear once these are settled. The inventory lists all places.
+const FINDINGS_MAX: usize = 40;
+/// This many file conflicts in a day are no accident.
+const RECURRING_CONFLICTS: u64 = 3;
+
+/// The results of the inspections.
+#[derive(Debug)]
+pub struct Inspections {
+    node: String,
+    settings: watch::Receiver<Loaded>,
+    directories: Option<Directories>,
+    /// Nothing is dismissed here, so that a reload takes effect at once.
+    last: watch::Sender<Report>,
+    listeners: watch::Sender<Vec<Listener>>,
+}
+
+/// The result of one inspection.
+#[derive(Clone, Debug, Default)]
+struct Report {
+    inspection: Inspection,
+    /// The last check of the signals has found no reason for a sample, and no scan runs.
+    is_settled: bool,
+}
+
+impl Inspections {
+    /// There are no results until [`Inspections::run`] runs.
+    pub fn new(
+        node: &str,
+        settings: watch::Receiver<Loaded>,
+        directories: Option<Directories>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            node: node.to_owned(),
+            settings,
+            directories,
+            last: watch::Sender::default(),
+            listeners: watch::Sender::default(),
+        })
+    }
+
+    /// The ports of the app and its services, as last seen.
+    pub fn listeners(&self) -> watch::Receiver<Vec<Listener>> {
+        self.listeners.subscribe()
+    }
+
+    /// Returns only if an inspection panics.
+    pub async fn run(self: Arc<Self>) {
+        let settings = self.settings.borrow().config.clone();
+        let changed = Arc::new(Notify::new());
+        let news = changed.clone();
+        let Ok(mut worker) = spawn_blocking(move || Worker::start(settings, news)).await else {
+            return;
+        };
+        let mut due = Instant::now() + FIRST_DELAY;
+        let mut reloads = self.settings.clone();
+        loop {
+            // The watcher's news must not wait for the next sample, which may be minutes away.
+            if worker.is_sampled && timeout_at(due, changed.notified()).await.is_ok() {
+                sleep(NEWS_DELAY).await;
+                worker.is_unsettled = true;
+            } else {
+                sleep_until(due).await;
+            }
+            let is_due = Instant::now() >= due;
+            let is_reloaded = reloads.has_changed().unwrap_or(false);
+            let settings = reloads.borrow_and_update().config.clone();
+            let working = spawn_blocking(move || {
+                if is_reloaded {
+                    worker.reload(settings.clone());
+                }
+                if is_due {
+                    worker.sample_if_needed(&settings);
+                }
+                (worker.report(&settings.dismiss), worker)
+            });
+            let Ok((inspection, returned)) = working.await else {
+                return;
+            };
+            worker = returned;
+            self.last.send_replace(inspection);
+            self.listeners.send_replace(worker.listeners.clone());
+            if is_due {
+                due = Instant::now() + CHECK_INTERVAL;
+            }
+        }
+    }
+
+    /// Keeps telling the other nodes what this one has that no backup can hold. Never returns.
+    pub async fn publish(self: Arc<Self>, records: Records, cluster: Cluster) {
+        let mut results = self.last.subscribe();
+        while results.changed().await.is_ok() {
+            let report = self.report();
+            let open = report
+                .inventory
+                .iter()
+                .filter(|entry| entry.class == Class::Open);
+            let open = open
+                .take(FINDINGS_MAX)
+                .map(|entry| format!("{} on {}, which no setting covers", entry.place, self.node));
+            let stores = self.settings.borrow().config.stores.clone().into_iter();
+            let open =
+                open.chain(stores.map(|(name, store)| {
+                    format!("the store {name}, which stays on {}", store.node)
+                }));
+            // The next result tries again.
+            if let Err(error) =
+                unreplicated::publish(&records, &cluster, &Vec::from_iter(open)).await
+            {
+                debug!(%error, "cannot publish the list of the app's unreplicated state");
+            }
+        }
+    }
+
+    /// The last result.
+    pub fn report(&self) -> Inspection {
+        self.current().inspection
+    }
+
+    fn current(&self) -> Report {
+        let mut report = self.last.borrow().clone();
+        let settings = self.settings.borrow().config.clone();
+        let directories = self.directories.iter().flat_map(Directories::status);
+        let worst = directories.max_by_key(|directory| directory.recent_conflicts);
+        let conflicts = worst
+            .filter(|directory| {
+                settings.run_on == RunOn::All && directory.recent_conflicts >= RECURRING_CONFLICTS
+            })
+            .map(|directory| findings::conflicts(&directory.path, directory.recent_conflicts));
+        let inspection = &mut report.inspection;
+        let found = std::mem::take(&mut inspection.findings);
+        (inspection.dismissed, inspection.findings) = found
+            .into_iter()
+            .chain(conflicts)
+            .map(|finding| finding.about(&self.node))
+            .partition(|finding| advice::is_dismissed(finding, &settings.dismiss));
+        inspection.findings.truncate(FINDINGS_MAX);
+        for entry in &mut inspection.inventory {
+            inventory::apply_dismissals(entry, &settings.dismiss);
+        }
+        report
+    }
+}
+
+/// The part of the inspections that blocks.
+struct Worker {
+    inspector: Inspector,
+    /// `None` for a Compose project.
+    observer: Option<Observer>,
+    configured: Scope,
+    began: SystemTime,
+    is_sampled: bool,
+    /// Ends when the units or the crontabs change.
+    host: Option<Validity>,
+    activity: Activity,
+    pacing: Pacing,
+    /// The app has been active since the last sample.
+    was_active: bool,
+    /// What the last check of the signals has found.
+    reason: Option<Reason>,
+    /// The watcher has had news, or the last sample has found other processes than the one before.
+    is_unsettled: bool,
+    /// Why the last sample has failed.
+    hidden: Option<Hidden>,
+    /// The last findings about what runs beside the app.
+    beside: Vec<Finding>,
+    listeners: Vec<Listener>,
+}
+
+impl Worker {
+    fn start(settings: Config, changed: Arc<Notify>) -> Self {
+        let inspector = Inspector::of(settings);
+        let configured = inspector.configured_scope();
+        let start = || {
+            Observer::start(
+                inspector.inventory.clone(),
+                inspector.scope(&configured),
+                changed,
+            )
+        };
+        Self {
+            observer: (!inspector.has_containers()).then(start),
+            inspector,
+            configured,
+            began: SystemTime::now(),
+            is_sampled: false,
+            host: None,
+            activity: Activity::new(),
+            pacing: Pacing::new(Instant::now()),
+            was_active: false,
+            reason: None,
+            is_unsettled: true,
+            hidden: None,
+            beside: Vec::new(),
+            listeners: Vec::new(),
+        }
+    }
+
+    fn sample_if_needed(&mut self, settings: &Config) {
+        let began = Instant::now();
+        self.reason = self.reason_to_sample(settings);
+        if let Some(reason) = self
+            .reason
+            .filter(|reason| self.pacing.allows(*reason, began))
+        {
+            debug!(?reason, "inspecting the app");
+            self.inspector
+                .inventory
+                .lock()
+                .set_dismissed(&settings.dismiss);
+            self.sample();
+            self.pacing.record(began, Instant::now());
+        }
+    }
+
+    fn report(&mut self, dismissed: &[String]) -> Report {
+        self.inspector.inventory.lock().set_dismissed(dismissed);
+        let mut inspection = Inspection {
+            findings: self.inspector.findings(),
+            ..Inspection::default()
+        };
+        inspection.findings.extend(self.beside.iter().cloned());
+        inspection.inventory = self.inspector.entries();
+        inspection.skipped = self.hidden.as_ref().map(Hidden::to_string);
+        inspection.next = self
+            .hidden
+            .as_ref()
+            .and_then(Hidden::remedy)
+            .map(str::to_owned);
+        inspection.watched_since = self
+            .observer
+            .as_ref()
+            .and_then(Observer::watched_since)
+            .map(rfc3339);
+        inspection.basis = Some(match &self.observer {
+            Some(observer) => observer.basis(),
+            None => format!(
+                "the containers' mounts, own files and networks are examined since {}",
+                rfc3339(self.began)
+            ),
+        });
+        inspection.at = Some(rfc3339(SystemTime::now()));
+        self.inspector.inventory.lock().save();
+        Report {
+            inspection,
+            is_settled: self.reason.is_none()
+                && !self.is_unsettled
+                && !self.observer.as_ref().is_some_and(Observer::has_scan_ahead),
+        }
+    }
+
+    /// A reload can add and remove services.
+    fn reload(&mut self, settings: Config) {
+        self.inspector.settings.services = settings.services;
+        self.inspector.settings.dismiss = settings.dismiss;
+        self.configured = self.inspector.configured_scope();
+        self.is_unsettled = true;
+    }
+
+    fn is_watched(&self) -> bool {
+        self.observer
+            .as_ref()
+            .is_some_and(|observer| observer.watched_since().is_some())
+    }
+
+    fn reason_to_sample(&mut self, settings: &Config) -> Option<Reason> {
+        let is_stopped = self.hidden == Some(Hidden::NotRunning);
+        let service = self
+            .observer
+            .as_ref()
+            .filter(|observer| observer.is_service());
+        if is_stopped && (service.is_none() || settings.process.unit.is_none()) {
+            return Some(Reason::MayHaveStarted);
+        }
+        let Some(observer) = service.filter(|_| is_stopped || self.is_watched()) else {
+            return Some(Reason::Unwatched);
+        };
+        self.was_active = self.was_active || self.activity.has_news();
+        let has_host_changed = !self.host.as_ref().is_some_and(Validity::lasts);
+        let is_scan_due = observer
+            .pending_scan()
+            .is_some_and(|time| Instant::from_std(time) <= Instant::now());
+        let mut reported = self.inspector.sampled.iter().chain(&self.beside);
+        Some(if is_stopped && has_host_changed {
+            Reason::MayHaveStarted
+        } else if is_scan_due {
+            Reason::ScanDue
+        } else if has_host_changed {
+            Reason::HostChanged
+        } else if self.is_unsettled {
+            Reason::AppChanged
+        } else if self.hidden.is_some() && !is_stopped {
+            Reason::LastFailed
+        } else if reported.any(|finding| !advice::is_dismissed(finding, &settings.dismiss)) {
+            Reason::OpenFinding
+        } else if self.was_active {
+            Reason::AppActive
+        } else {
+            return None;
+        })
+    }
+
+    fn sample(&mut self) {
+        self.was_active = false;
+        if self.observer.as_ref().is_some_and(Observer::is_service)
+            && !self.host.as_ref().is_some_and(Validity::lasts)
+        {
+            self.host = Some(self.inspector.follow_host());
+        }
+        let mut before = std::mem::take(&mut self.beside);
+        let ((), facts) = Snapshot::record(Purpose::Inspection, || self.look());
+        // What could not be seen this time has not gone.
+        if let Some(unknown) = facts.unknown().iter().find(|unknown| !unknown.is_denied) {
+            self.hidden = Some(Hidden::Unknown(unknown.to_string()));
+            before.retain(|old| {
+                self.beside
+                    .iter()
+                    .all(|finding| finding.subject != old.subject)
+            });
+            self.beside.extend(before);
+        }
+        self.is_unsettled = self.activity.reset(self.inspector.processes());
+    }
+
+    fn look(&mut self) {
+        let inspector = &mut self.inspector;
+        self.is_sampled = true;
+        self.hidden = inspector.sample().err();
+        self.beside = inspector.unmanaged();
+        self.listeners = inspector.listeners();
+        if self.hidden == Some(Hidden::Container) {
+            self.beside.extend(inspector.beside_container());
+        }
+        if let Some(observer) = &mut self.observer {
+            observer.set_scope(inspector.scope(&self.configured));
+            observer.scan_if_due(inspector.accounts(), inspector.clues());
+        }
+    }
+}
+
+impl Monitored for Inspections {
+    fn findings(&self) -> Vec<Finding> {
+        self.report().findings
+    }
+
+    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        let Report {
+            inspection: report,
+            is_settled,
+        } = self.current();
+        let findings = report.findings.iter();
+        let unreplicated = findings.filter(|finding| !finding.is(Kind::CodeReplicated));
+        encoder.flag(
+            "app_inspected",
+            "Whether the last attempt to inspect the app succeeded.",
+            report.at.is_some() && report.skipped.is_none(),
+        )?;
+        encoder.flag(
+            "app_inspection_settled",
+            "Whether the agent has no reason to inspect the app again.",
+            is_settled,
+        )?;
+        encoder.gauge(
+            "app_unreplicated",
+            "Findings about state of the app that no setting covers.",
+            unreplicated.count(),
+        )
+    }
+}

@@ -1,0 +1,480 @@
+//! `watch-writes`: tells the agent which files the app writes, by fanotify(7).
+//!
+//! It is a process of its own for two reasons. fanotify needs `CAP_SYS_ADMIN`, which the agent's unit must not have,
+//! because the app's commands inherit that. And each event opens its file, and closing that would release the agent's
+//! locks on a SQLite database.
+//!
+//! The watcher only listens, so it never delays a write. It exits when the agent closes the socket.
+
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime};
+
+use nix::errno::Errno;
+use nix::fcntl::AT_FDCWD;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
+
+use super::ledger::as_text;
+use super::protocol::{Doubt, HOLD, Report, Scope, Write, send};
+use super::{holdings, links};
+use crate::inspect::service::Service;
+use crate::inspect::suggest::{self, Harmless};
+use crate::update;
+use basic_os::host::mounts::Mounts;
+use basic_os::host::names;
+use basic_os::host::process::Process;
+
+/// The counters below begin anew after this time.
+const PERIOD: Duration = Duration::from_secs(10);
+/// Each write takes from its directory's budget. Once that is spent, the kernel drops the directory's events for the rest of
+/// the period. That keeps a busy app or database from paying for the watcher.
+const BUDGET: u32 = 128;
+/// The cost of a write after which the directory has little more to tell. Any other costs 1: the app's own write may still
+/// be to come there, or the files are renamed to many places.
+const CONCLUSIVE_COST: u32 = 16;
+/// The files of one directory that are reported in a period.
+const REPORTS_MAX: u32 = 4;
+const HELD_MAX: usize = 512;
+/// The directory entries that the searches for hard links may read in one period, and how many they may save up.
+const LINK_BUDGET: usize = 20_000;
+const LINK_BUDGET_MAX: usize = 1_000_000;
+/// A package's scripts write all over the system, in processes that exit at once. They run this long after one of these.
+const PACKAGE_MANAGERS: [&str; 4] = ["dpkg", "dpkg-deb", "dpkg-trigger", "rpm"];
+const INSTALLATION_TIME: Duration = Duration::from_secs(60);
+/// How soon a new file system is watched.
+const MOUNT_INTERVAL: Duration = Duration::from_secs(30);
+
+struct Watcher {
+    group: Fanotify,
+    agent: BufReader<UnixStream>,
+    scope: Scope,
+    /// The processes that have written in this period, by their ids. `None` is another program's.
+    writers: HashMap<i32, Option<Writer>>,
+    /// The same for those that have started in this period, and in the one before.
+    started: [HashMap<i32, Option<Writer>>; 2],
+    /// What the directories have spent of their budgets.
+    spent: HashMap<PathBuf, u32>,
+    has_muted: bool,
+    /// The widest [`Report::Unclear`] that has been sent in this period.
+    doubt: Option<Doubt>,
+    link_budget: usize,
+    mount_points: HashSet<PathBuf>,
+    /// When a package manager was last started.
+    installed: Option<Instant>,
+    /// By the directory, and by whether the file is a log or the like. Those must not use up the reports of data.
+    report_counts: HashMap<(PathBuf, bool), u32>,
+    held: VecDeque<Held>,
+    /// The file systems that cannot be watched, as last reported.
+    refused: Option<Vec<String>>,
+}
+
+#[derive(Clone)]
+struct Writer {
+    /// The unit or the program, in words.
+    name: String,
+    kind: WriterKind,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum WriterKind {
+    App,
+    /// A process that has exited unidentified, and whose file has the app's owner.
+    Unknown,
+    /// A job or a command of the app, unless the file is a server's.
+    LaunchedByAgent,
+    Deployment,
+}
+
+struct Held {
+    file: File,
+    writer: Writer,
+    since: Instant,
+    /// See [`Write::changed`].
+    changed: SystemTime,
+}
+
+/// Connects to the agent's socket, and reports until that is closed.
+pub(super) fn run(socket: &Path) -> io::Result<()> {
+    let agent = UnixStream::connect(socket)?;
+    let flags = InitFlags::FAN_CLASS_NOTIF | InitFlags::FAN_CLOEXEC | InitFlags::FAN_NONBLOCK;
+    let opening = EventFFlags::O_RDONLY | EventFFlags::O_LARGEFILE | EventFFlags::O_NONBLOCK;
+    let outcome = match Fanotify::init(flags, opening) {
+        Ok(group) => Watcher::new(group, agent.try_clone()?).run(),
+        Err(error @ (Errno::EPERM | Errno::ENOSYS)) => {
+            let cause = format!("this host refuses fanotify ({})", error.desc());
+            Err(io::Error::new(io::ErrorKind::Unsupported, cause))
+        }
+        Err(error) => Err(error.into()),
+    };
+    match outcome {
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+            send(&agent, &Report::Unsupported(error.to_string()))
+        }
+        // The agent may be gone, and the exit code tells the failure anyway.
+        other => other.inspect_err(|error| drop(send(&agent, &Report::Failed(error.to_string())))),
+    }
+}
+
+impl Watcher {
+    fn new(group: Fanotify, agent: UnixStream) -> Self {
+        Self {
+            group,
+            agent: BufReader::new(agent),
+            scope: Scope::default(),
+            writers: HashMap::new(),
+            started: Default::default(),
+            spent: HashMap::new(),
+            has_muted: false,
+            doubt: None,
+            link_budget: LINK_BUDGET_MAX,
+            mount_points: HashSet::new(),
+            installed: None,
+            report_counts: HashMap::new(),
+            held: VecDeque::new(),
+            refused: None,
+        }
+    }
+
+    fn run(mut self) -> io::Result<()> {
+        if !self.receive_scope()? {
+            return Ok(());
+        }
+        let mut mounts_due = Instant::now();
+        let mut period_end = Instant::now() + PERIOD;
+        loop {
+            let now = Instant::now();
+            if now >= mounts_due {
+                self.mark_file_systems()?;
+                mounts_due = now + MOUNT_INTERVAL;
+            }
+            if now >= period_end {
+                self.begin_period()?;
+                period_end = now + PERIOD;
+            }
+            self.report_held(now)?;
+            let release = self.held.front().map(|held| held.since + HOLD);
+            let wake = release.map_or(period_end, |release| release.min(period_end));
+            if self.wait(wake.saturating_duration_since(now))? && !self.receive_scope()? {
+                return Ok(());
+            }
+            match self.group.read_events() {
+                Ok(events) => events.iter().try_for_each(|event| self.handle(event))?,
+                Err(Errno::EAGAIN | Errno::EINTR) => {}
+                // The kernel drops an event whose file it cannot open.
+                Err(_) => self.report_unclear(Doubt::Any)?,
+            }
+        }
+    }
+
+    /// Waits for an event. Returns whether the agent has sent something, or has closed the socket.
+    fn wait(&self, limit: Duration) -> io::Result<bool> {
+        if !self.agent.buffer().is_empty() {
+            return Ok(true);
+        }
+        let sources = [self.agent.get_ref().as_fd(), self.group.as_fd()];
+        let mut sources = sources.map(|source| PollFd::new(source, PollFlags::POLLIN));
+        let limit = PollTimeout::try_from(limit + Duration::from_millis(1));
+        match poll(&mut sources, limit.map_err(io::Error::other)?) {
+            Ok(_) | Err(Errno::EINTR) => Ok(sources[0].any() == Some(true)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns false once the agent has closed the socket.
+    fn receive_scope(&mut self) -> io::Result<bool> {
+        let mut line = String::new();
+        if self.agent.read_line(&mut line)? == 0 {
+            return Ok(false);
+        }
+        self.scope = serde_json::from_str(&line)?;
+        self.writers.clear();
+        Ok(true)
+    }
+
+    fn mark_file_systems(&mut self) -> io::Result<()> {
+        let flags = MarkFlags::FAN_MARK_ADD | MarkFlags::FAN_MARK_FILESYSTEM;
+        let mounts = Mounts::read()?;
+        self.mount_points = mounts.points.into_iter().collect();
+        let points = mounts.writable;
+        let mut refused = Vec::new();
+        for point in &points {
+            let mark = |mask| self.group.mark(flags, mask, AT_FDCWD, Some(point));
+            match mark(MaskFlags::FAN_CLOSE_WRITE) {
+                // A short program has often exited before its write is read here, so it is identified when it starts.
+                // Linux 4 lacks that event, and then only the file's owner tells.
+                Ok(()) => drop(mark(MaskFlags::FAN_OPEN_EXEC)),
+                Err(Errno::ENOENT) => {}
+                Err(error) => refused.push(format!("{} ({error})", point.display())),
+            }
+        }
+        if refused.len() == points.len() {
+            let message = format!("the kernel refuses to watch {}", refused.join(", "));
+            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
+        } else if self.refused.as_ref() != Some(&refused) {
+            self.refused = Some(refused.clone());
+            send(self.agent.get_ref(), &Report::Watching { refused })?;
+        }
+        Ok(())
+    }
+
+    fn begin_period(&mut self) -> io::Result<()> {
+        self.writers.clear();
+        self.started.swap(0, 1);
+        self.started[0].clear();
+        self.report_counts.clear();
+        self.spent.clear();
+        self.doubt = None;
+        self.link_budget = (self.link_budget + LINK_BUDGET).min(LINK_BUDGET_MAX);
+        if std::mem::take(&mut self.has_muted) {
+            // This removes the marks of directories and files, and leaves those of file systems.
+            let flush = MarkFlags::FAN_MARK_FLUSH;
+            self.group
+                .mark(flush, MaskFlags::empty(), AT_FDCWD, Some("/"))?;
+        }
+        Ok(())
+    }
+
+    fn handle(&mut self, event: &FanotifyEvent) -> io::Result<()> {
+        let Some(descriptor) = event.fd() else {
+            return send(self.agent.get_ref(), &Report::Missed);
+        };
+        if event.mask().contains(MaskFlags::FAN_OPEN_EXEC) {
+            self.writers.remove(&event.pid());
+            let process = Process::of(event.pid().cast_unsigned());
+            let writer = process.and_then(|process| writer_of(&process, &self.scope));
+            self.started[0].extend(writer.map(|writer| (event.pid(), writer)));
+            let is_installer =
+                |program: PathBuf| PACKAGE_MANAGERS.contains(&names::file_name(&program));
+            if self.scope.has_root && path_of(descriptor).is_ok_and(is_installer) {
+                self.installed = Some(Instant::now());
+            }
+        }
+        if !event.mask().contains(MaskFlags::FAN_CLOSE_WRITE) {
+            return Ok(());
+        }
+        let Ok(path) = path_of(descriptor) else {
+            return Ok(());
+        };
+        let writer = self.identify(event.pid());
+        self.charge(&path, matches!(writer, Some(Some(_))));
+        let is_deployment = matches!(&writer, Some(Some(it)) if it.kind == WriterKind::Deployment);
+        let is_foreign = matches!(writer, Some(None));
+        let is_harmless = || suggest::of_file(&path, &BTreeSet::new()).is_some();
+        if self.is_covered(&path) && !is_deployment
+            || is_foreign && (self.doubt.is_some() || is_harmless())
+        {
+            return Ok(());
+        }
+        let file = File::from(descriptor.try_clone_to_owned()?);
+        let Ok(metadata) = file.metadata() else {
+            return Ok(());
+        };
+        let owner = metadata.uid();
+        let is_accounts = self.scope.users.contains(&owner);
+        let is_servers = self.scope.server_users.contains(&owner) && !is_accounts;
+        let is_installing = self
+            .installed
+            .is_some_and(|time| time.elapsed() < INSTALLATION_TIME);
+        let exited = |name: &str| Writer {
+            name: name.to_owned(),
+            kind: WriterKind::Unknown,
+        };
+        let writer = match writer {
+            Some(Some(writer)) if writer.kind == WriterKind::LaunchedByAgent && is_servers => {
+                return Ok(());
+            }
+            Some(Some(writer)) => writer,
+            // A person has run something as the app's account, which may be a release or an import of data.
+            Some(None) if is_accounts => return self.report_unclear(Doubt::Accounts),
+            None if is_accounts => exited("a process of the app's account"),
+            None if owner == 0
+                && self.scope.has_root
+                && holdings::may_be_roots_data(&path, is_installing) =>
+            {
+                exited("a short process of root's, which may have been the app's,")
+            }
+            _ => return Ok(()),
+        };
+        let held = Held {
+            file,
+            writer,
+            since: Instant::now(),
+            changed: change_time(&metadata),
+        };
+        // The deployment reports its writes as soon as its script has ended.
+        if is_deployment {
+            self.report(&held)?;
+        }
+        self.held.push_back(held);
+        self.report_held(Instant::now())
+    }
+
+    fn charge(&mut self, file: &Path, is_by_app: bool) {
+        let Some(directory) = file.parent() else {
+            return;
+        };
+        let is_conclusive = match suggest::of_directory(directory, &BTreeSet::new()) {
+            Some((_, Harmless::Temporary)) => false,
+            Some(_) => true,
+            None => self.is_covered(file) || is_by_app && !names::is_disposable_file(file),
+        };
+        // A log that is opened for each request must not spend the budget of the data beside it.
+        if names::is_log(file) {
+            self.mute(file, MaskFlags::empty());
+        }
+        let spent = self.spent.entry(directory.to_owned()).or_default();
+        let had_budget = *spent < BUDGET;
+        *spent = spent.saturating_add(if is_conclusive { CONCLUSIVE_COST } else { 1 });
+        if had_budget && *spent >= BUDGET {
+            self.mute(directory, MaskFlags::FAN_EVENT_ON_CHILD);
+        }
+    }
+
+    fn mute(&mut self, path: &Path, children: MaskFlags) {
+        let flags = MarkFlags::FAN_MARK_ADD
+            | MarkFlags::FAN_MARK_DONT_FOLLOW
+            | MarkFlags::FAN_MARK_IGNORE_SURV;
+        let mask = MaskFlags::FAN_CLOSE_WRITE | children;
+        // Before Linux 6.0 this fails, and the events only keep coming.
+        self.has_muted |= self.group.mark(flags, mask, AT_FDCWD, Some(path)).is_ok();
+    }
+
+    /// The inner `None` is another program's process, and the outer one a process of which nothing is known.
+    fn identify(&mut self, pid: i32) -> Option<Option<Writer>> {
+        // The kernel gives 0 for a process outside this host's namespace.
+        if pid == 0 {
+            return Some(None);
+        } else if let Some(known) = self.writers.get(&pid) {
+            return Some(known.clone());
+        }
+        let running = Process::of(pid.cast_unsigned()).and_then(|process| {
+            let writer = writer_of(&process, &self.scope)?;
+            Some(writer.filter(|writer| {
+                writer.kind != WriterKind::LaunchedByAgent || !is_agents_own(&process)
+            }))
+        });
+        let writer = running.or_else(|| {
+            self.started
+                .iter()
+                .find_map(|writers| writers.get(&pid))
+                .cloned()
+        })?;
+        self.writers.insert(pid, writer.clone());
+        Some(writer)
+    }
+
+    fn is_covered(&self, path: &Path) -> bool {
+        let is_in = |trees: &[PathBuf]| trees.iter().any(|tree| path.starts_with(tree));
+        is_in(&self.scope.covered) && !is_in(&self.scope.uncovered)
+    }
+
+    fn report_unclear(&mut self, doubt: Doubt) -> io::Result<()> {
+        if self.doubt >= Some(doubt) {
+            return Ok(());
+        }
+        self.doubt = Some(doubt);
+        send(self.agent.get_ref(), &Report::Unclear(doubt))
+    }
+
+    fn report_held(&mut self, now: Instant) -> io::Result<()> {
+        loop {
+            let is_full = self.held.len() > HELD_MAX;
+            match self
+                .held
+                .pop_front_if(|held| is_full || held.since + HOLD <= now)
+            {
+                Some(held) => self.report(&held)?,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    fn report(&mut self, held: &Held) -> io::Result<()> {
+        let (Ok(metadata), Ok(file)) = (held.file.metadata(), path_of(held.file.as_fd())) else {
+            return self.report_unclear(Doubt::Any);
+        };
+        let is_unlinked = file.as_os_str().as_encoded_bytes().ends_with(b" (deleted)");
+        let has_other_names = metadata.nlink() > u64::from(!is_unlinked);
+        let mut names = Vec::from_iter((!is_unlinked).then(|| file.clone()));
+        // A hard link gives a file a name that no event shows. Some apps publish their files that way.
+        if has_other_names && held.writer.kind != WriterKind::Deployment {
+            match links::find(&file, &metadata, &self.mount_points, &mut self.link_budget) {
+                Some(all) => names = all,
+                None => self.report_unclear(Doubt::Any)?,
+            }
+        }
+        names
+            .into_iter()
+            .try_for_each(|name| self.report_name(name, held))
+    }
+
+    fn report_name(&mut self, file: PathBuf, held: &Held) -> io::Result<()> {
+        let writer = &held.writer;
+        let is_deployment = writer.kind == WriterKind::Deployment;
+        if self.is_covered(&file) != is_deployment {
+            return Ok(());
+        }
+        let directory = file.parent().unwrap_or(&file).to_owned();
+        let key = (directory, names::is_disposable_file(&file));
+        let count = self.report_counts.entry(key).or_default();
+        *count += 1;
+        if *count > REPORTS_MAX {
+            return Ok(());
+        }
+        let write = Write {
+            file: as_text(&file).to_owned(),
+            by: writer.name.clone(),
+            is_deployment,
+            is_guessed: writer.kind == WriterKind::Unknown,
+            time: SystemTime::now() - held.since.elapsed(),
+            changed: held.changed,
+        };
+        send(self.agent.get_ref(), &Report::Write(write))
+    }
+}
+
+/// The inner `None` is another program's process, and the outer one a process that has exited meanwhile.
+fn writer_of(process: &Process, scope: &Scope) -> Option<Option<Writer>> {
+    let writer = |name: &str, kind| {
+        Some(Writer {
+            name: name.to_owned(),
+            kind,
+        })
+    };
+    let is_listed = |process: &Process| scope.processes.contains(&process.pid);
+    Some(match process.unit() {
+        Some(unit) if unit == update::UNIT => writer(&unit, WriterKind::Deployment),
+        Some(unit) if scope.units.contains(&unit) => writer(&unit, WriterKind::App),
+        Some(unit) if unit == scope.agent_unit => {
+            writer("a command or a job of the app", WriterKind::LaunchedByAgent)
+        }
+        None if !process.is_alive() => return None,
+        _ if scope.processes.is_empty() => None,
+        _ if is_listed(process) || process.ancestors().any(|ancestor| is_listed(&ancestor)) => {
+            writer(&process.name, WriterKind::App)
+        }
+        _ => None,
+    })
+}
+
+/// Whether it is the agent, a helper that the agent has started as /proc/self/exe, or a server. A process that is just
+/// starting still has its parent's name.
+fn is_agents_own(process: &Process) -> bool {
+    matches!(&*process.name, "basic-agent" | "exe") || Service::of_program(&process.name).is_some()
+}
+
+fn change_time(metadata: &fs::Metadata) -> SystemTime {
+    let seconds = metadata.ctime().try_into().unwrap_or_default();
+    let nanoseconds = metadata.ctime_nsec().try_into().unwrap_or_default();
+    SystemTime::UNIX_EPOCH + Duration::new(seconds, nanoseconds)
+}
+
+fn path_of(descriptor: BorrowedFd<'_>) -> io::Result<PathBuf> {
+    fs::read_link(format!("/proc/self/fd/{}", descriptor.as_raw_fd()))
+}

@@ -1,0 +1,95 @@
+//! The clients that a firewall keeps from the site by their addresses.
+//!
+//! Only one host may have such a rule, as when fail2ban reads the writer's log. Its kernel sees a client of another node on
+//! `lo` or not at all, so the other agents refuse those clients themselves.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::ops::RangeInclusive;
+
+use basic_agent_cluster::os::addresses;
+use ipnet::IpNet;
+use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
+
+/// The banned clients of each port.
+pub(super) type Bans = BTreeMap<u16, AddressSet>;
+
+/// Sorted ranges that do not overlap. IPv4 addresses are mapped into IPv6.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct AddressSet(Vec<(Ipv6Addr, Ipv6Addr)>);
+
+/// The bans of the other running nodes.
+#[derive(Debug, Default)]
+pub struct PeerBans(pub(super) RwLock<BTreeMap<String, Report>>);
+
+/// The bans of one node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Report {
+    /// A hash, so that they are sent only when they have changed.
+    pub(super) version: String,
+    pub(super) bans: Bans,
+}
+
+impl PeerBans {
+    /// A rule against forged addresses may name this host's own, but the app must still reach its site.
+    pub fn excludes(&self, client: IpAddr, port: u16) -> bool {
+        let reports = self.0.read();
+        let mut banned = reports.values().filter_map(|report| report.bans.get(&port));
+        banned.any(|clients| clients.contains(mapped(client)))
+            && !addresses::is_own(client.to_canonical())
+    }
+}
+
+impl Report {
+    pub(super) fn of(bans: Bans) -> Self {
+        let json = serde_json::to_vec(&bans).expect("ports and addresses are valid JSON");
+        let version = blake3::hash(&json).to_string();
+        Self { version, bans }
+    }
+}
+
+impl AddressSet {
+    pub(super) fn contains(&self, address: Ipv6Addr) -> bool {
+        let index = self.0.partition_point(|(_, last)| *last < address);
+        self.0
+            .get(index)
+            .is_some_and(|(first, _)| *first <= address)
+    }
+
+    pub(super) fn ranges(&self) -> impl Iterator<Item = RangeInclusive<Ipv6Addr>> {
+        self.0.iter().map(|(first, last)| *first..=*last)
+    }
+}
+
+impl FromIterator<RangeInclusive<Ipv6Addr>> for AddressSet {
+    fn from_iter<I: IntoIterator<Item = RangeInclusive<Ipv6Addr>>>(ranges: I) -> Self {
+        let ranges = ranges.into_iter().filter(|range| !range.is_empty());
+        let mut ranges = Vec::from_iter(ranges.map(RangeInclusive::into_inner));
+        ranges.sort_unstable();
+        ranges.dedup_by(|(first, last), (_, end)| {
+            let overlaps = first <= end;
+            if overlaps {
+                *end = (*end).max(*last);
+            }
+            overlaps
+        });
+        Self(ranges)
+    }
+}
+
+/// Reads an address, a network such as `192.0.2.0/24`, or a range such as `192.0.2.1-192.0.2.9`.
+pub(super) fn parse_range(text: &str) -> Option<RangeInclusive<Ipv6Addr>> {
+    if let Ok(network) = text.parse::<IpNet>() {
+        return Some(mapped(network.network())..=mapped(network.broadcast()));
+    }
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    Some(mapped(first.parse().ok()?)..=mapped(last.parse().ok()?))
+}
+
+fn mapped(address: IpAddr) -> Ipv6Addr {
+    match address {
+        IpAddr::V4(address) => address.to_ipv6_mapped(),
+        IpAddr::V6(address) => address,
+    }
+}

@@ -1,0 +1,86 @@
+//! Finds the clients that the firewall bans. No IO.
+//!
+//! The addresses that its rules name divide all addresses into ranges, whose clients are treated alike. So one packet is
+//! followed for each range. A doubt counts as no ban here, because a wrong ban would shut visitors out.
+
+use std::collections::BTreeSet;
+use std::net::Ipv6Addr;
+
+use super::{Family, Firewall, Hook, Packet, Test};
+use crate::bans::{AddressSet, Bans, parse_range};
+
+/// Each range costs a walk through all rules. A ban of one client makes two.
+const RANGES_MAX: usize = 10_000;
+/// These differ from host to host. A rule against forged addresses on one could cover the load balancer of another.
+const PRIVATE_NETWORKS: [&str; 8] = [
+    "10.0.0.0/8",
+    "100.64.0.0/10",
+    "127.0.0.0/8",
+    "169.254.0.0/16",
+    "172.16.0.0/12",
+    "192.168.0.0/16",
+    "fc00::/7",
+    "fe80::/10",
+];
+
+impl Firewall {
+    /// The clients that are certainly kept from each port, although a stranger may reach it.
+    pub(crate) fn bans(&self, ports: impl IntoIterator<Item = u16>) -> Bans {
+        let private = AddressSet::from_iter(PRIVATE_NETWORKS.into_iter().flat_map(parse_range));
+        let chains = self.tables.iter().flat_map(|table| table.chains.values());
+        let tests = chains
+            .flat_map(|chain| &chain.rules)
+            .flat_map(|rule| &rule.tests);
+        let named = tests.filter_map(Test::clients).chain([&private]);
+        let named = named
+            .flat_map(AddressSet::ranges)
+            .chain(parse_range("0.0.0.0/0"));
+        let starts = BTreeSet::from_iter(named.flat_map(|range| {
+            [
+                range.start().to_bits(),
+                range.end().to_bits().saturating_add(1),
+            ]
+        }));
+        if starts.len() > RANGES_MAX {
+            tracing::warn!(
+                limit = RANGES_MAX / 2,
+                "the firewall names too many clients, so some of its bans hold only on this host"
+            );
+        }
+        let ranges = (starts.iter().zip(starts.iter().skip(1)))
+            .map(|(start, next)| Ipv6Addr::from(*start)..=Ipv6Addr::from(next - 1))
+            .filter(|range| range.start() == range.end() || !private.contains(*range.start()))
+            .take(RANGES_MAX);
+        let banned = |port| {
+            ranges
+                .clone()
+                .filter(move |range| self.is_banned(*range.start(), port))
+        };
+        Bans::from_iter(ports.into_iter().map(|port| (port, banned(port).collect())))
+    }
+
+    fn is_banned(&self, client: Ipv6Addr, port: u16) -> bool {
+        let is_dropped = |named| {
+            let packet = Packet {
+                hook: Hook::Input,
+                family: client.to_ipv4_mapped().map_or(Family::V6, |_| Family::V4),
+                port,
+                published: port,
+                outward: &self.outward,
+                client: named,
+            };
+            self.outcomes(&packet).any(|outcomes| !outcomes.accepts)
+        };
+        is_dropped(Some(client)) && !is_dropped(None)
+    }
+}
+
+impl Test {
+    fn clients(&self) -> Option<&AddressSet> {
+        match self {
+            Self::Client(clients) => clients.as_ref(),
+            Self::Not(test) => test.clients(),
+            _ => None,
+        }
+    }
+}

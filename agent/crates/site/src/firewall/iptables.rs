@@ -1,0 +1,102 @@
+//! Reads the table `filter` from the output of `iptables-save`.
+
+use std::ops::RangeInclusive;
+
+use super::{Family, Hook, Rule, Table, Test, Verdict};
+use crate::bans::{AddressSet, parse_range};
+
+pub(super) fn parse(text: &str, family: Family) -> Table {
+    let mut table = Table {
+        family: Some(family),
+        ..Table::default()
+    };
+    let lines = text
+        .lines()
+        .skip_while(|line| *line != "*filter")
+        .take_while(|line| *line != "COMMIT");
+    for line in lines {
+        // Only comments and the prefixes of logs are quoted.
+        let plain = line.replace("\\\\", "").replace("\\\"", "");
+        let words = Vec::from_iter(plain.split('"').step_by(2).flat_map(str::split_whitespace));
+        match words[..] {
+            ["-A", name, ref options @ ..] => table
+                .chains
+                .entry(name.to_owned())
+                .or_default()
+                .rules
+                .extend(rule(options)),
+            [header, policy, ..] if header.starts_with(':') => {
+                let chain = table.chains.entry(header[1..].to_owned()).or_default();
+                chain.drops_by_default = policy == "DROP";
+                // The engines accept their ports themselves, after the chain that they leave to the operator.
+                chain.hook = match header {
+                    ":INPUT" => Some(Hook::Input),
+                    ":DOCKER-USER" | ":CNI-ADMIN" => Some(Hook::Forward),
+                    _ => None,
+                };
+            }
+            _ => {}
+        }
+    }
+    table
+}
+
+/// `None` for a rule without a target.
+fn rule(words: &[&str]) -> Option<Rule> {
+    let mut tests = Vec::new();
+    for (index, option) in words
+        .iter()
+        .enumerate()
+        .filter(|(_, word)| word.starts_with('-'))
+    {
+        let argument = |place: usize| words.get(index + place).copied().unwrap_or("");
+        let verdict = match (*option, argument(1)) {
+            ("-j", "ACCEPT") => Verdict::Accept,
+            ("-j", "DROP" | "REJECT" | "TARPIT" | "NFQUEUE") => Verdict::Drop,
+            ("-j", "RETURN") => Verdict::Return,
+            ("-j", chain) => Verdict::Jump(chain.to_owned()),
+            ("-g", chain) => Verdict::Goto(chain.to_owned()),
+            (_, value) => {
+                tests.push(
+                    test(option, value, argument(2)).negated_if(words[..index].ends_with(&["!"])),
+                );
+                continue;
+            }
+        };
+        return Some(Rule { tests, verdict });
+    }
+    None
+}
+
+fn test(option: &str, value: &str, second: &str) -> Test {
+    let has = |wanted| value.split(',').any(|item| item == wanted);
+    match option {
+        "-p" => Test::Fixed(matches!(value, "tcp" | "6" | "all")),
+        "--dport" | "--dports" | "--ports" => ports(value).map_or(Test::Unknown, Test::Port),
+        "--ctorigdstport" => ports(value).map_or(Test::Unknown, Test::PublishedPort),
+        "-i" => Test::Interface(vec![value.to_owned()]),
+        "-s" | "--src-range" | "--mac-source" => {
+            Test::Client(parse_range(value).map(|range| AddressSet::from_iter([range])))
+        }
+        "--match-set" if second == "src" => Test::Client(None),
+        "-d" if value.starts_with("127.") || value == "::1/128" => Test::Fixed(false),
+        "--state" | "--ctstate" => Test::Fixed(has("NEW")),
+        "--ctdir" => Test::Fixed(value == "ORIGINAL"),
+        "--dst-type" => Test::Fixed(has("LOCAL")),
+        "--tcp-flags" => Test::Fixed(second == if has("SYN") { "SYN" } else { "NONE" }),
+        // An ordinary client is within every limit on rates, and sends no unusual packets.
+        "--update" | "--rcheck" | "--connlimit-above" | "--hashlimit-above" | "--sport"
+        | "--sports" | "--rt-type" | "-f" | "--mark" => Test::Fixed(false),
+        "-m" | "--comment" | "--limit" | "--limit-burst" | "--set" | "--name" | "--mask"
+        | "--rsource" => Test::Fixed(true),
+        _ => Test::Unknown,
+    }
+}
+
+fn ports(list: &str) -> Option<Vec<RangeInclusive<u16>>> {
+    let range = |item: &str| {
+        let (first, last) = item.split_once(':').unwrap_or((item, item));
+        Some(first.parse().ok()?..=last.parse().ok()?)
+    };
+    list.split(',').map(range).collect()
+}

@@ -1,0 +1,136 @@
+//! The local file systems on which an app can keep files.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use procfs_core::process::MountInfo;
+
+/// The kernel's own file systems, and the memory that is lost at every boot.
+const VOLATILE_TREES: [&str; 4] = ["/dev", "/proc", "/run", "/sys"];
+/// Other hosts may share such a file system, and asking it can block.
+const REMOTE_KINDS: [&str; 8] = [
+    "9p", "autofs", "ceph", "cifs", "fuse.", "lustre", "nfs", "smb",
+];
+
+/// The mounts of this host.
+#[derive(Debug, Default)]
+pub struct Mounts {
+    /// Every mount point.
+    pub points: Vec<PathBuf>,
+    /// Those of the local, writable file systems. A directory that is mounted twice is listed once.
+    pub writable: Vec<PathBuf>,
+    /// Those of network file systems. Even a look at such a directory waits for its server.
+    pub remote: Vec<PathBuf>,
+}
+
+impl Mounts {
+    /// The agent's own sandbox makes most mounts read-only, so the host's view counts where it can be read.
+    pub fn read() -> io::Result<Self> {
+        let text = fs::read("/proc/1/mountinfo").or_else(|_| fs::read("/proc/self/mountinfo"))?;
+        Ok(Self::parse(&String::from_utf8_lossy(&text)))
+    }
+
+    fn parse(text: &str) -> Self {
+        let mut all = Vec::from_iter(
+            text.lines()
+                .filter_map(|line| MountInfo::from_line(line).ok()),
+        );
+        for mount in &mut all {
+            mount.mount_point = unescape(&mount.mount_point);
+        }
+        // A later mount at the same point hides an earlier one.
+        let visible = all.iter().enumerate().filter(|(place, mount)| {
+            let mut later = all.iter().skip(place + 1);
+            later.all(|other| other.mount_point != mount.mount_point)
+        });
+        let remote = visible
+            .clone()
+            .map(|(_, mount)| mount)
+            .filter(|mount| is_remote(mount));
+        let remote = remote.map(|mount| mount.mount_point.clone()).collect();
+        let mut usable = Vec::from_iter(
+            visible
+                .map(|(_, mount)| mount)
+                .filter(|mount| is_usable(mount)),
+        );
+        usable.sort_by_key(|mount| mount.root.len());
+        let mut kept: Vec<&MountInfo> = Vec::new();
+        for mount in usable {
+            let shows_it = |other: &&MountInfo| {
+                other.majmin == mount.majmin && Path::new(&mount.root).starts_with(&other.root)
+            };
+            if !kept.iter().any(shows_it) {
+                kept.push(mount);
+            }
+        }
+        Self {
+            writable: kept.iter().map(|mount| mount.mount_point.clone()).collect(),
+            remote,
+            points: all.iter().map(|mount| mount.mount_point.clone()).collect(),
+        }
+    }
+}
+
+/// The type of the file system that has a path, such as `ext4`.
+pub fn kind_at(path: &Path) -> Option<String> {
+    let look = || {
+        let text = crate::host::files::kernel_text("/proc/self/mountinfo")?.unwrap_or_default();
+        let all = text
+            .lines()
+            .filter_map(|line| MountInfo::from_line(line).ok());
+        let above = all.filter(|mount| path.starts_with(unescape(&mount.mount_point)));
+        Ok(above
+            .max_by_key(|mount| mount.mount_point.as_os_str().len())
+            .map(|mount| mount.fs_type))
+    };
+    crate::host::facts::observe(format_args!("file-system {path:?}"), look).ok()?
+}
+
+fn is_usable(mount: &MountInfo) -> bool {
+    mount.mount_options.contains_key("rw")
+        && !VOLATILE_TREES
+            .iter()
+            .any(|tree| mount.mount_point.starts_with(tree))
+        && !is_remote(mount)
+}
+
+fn is_remote(mount: &MountInfo) -> bool {
+    REMOTE_KINDS
+        .iter()
+        .any(|kind| mount.fs_type.starts_with(kind))
+}
+
+/// The kernel writes four characters as octal numbers.
+fn unescape(path: &Path) -> PathBuf {
+    let escapes = [
+        (r"\040", " "),
+        (r"\011", "\t"),
+        (r"\012", "\n"),
+        (r"\134", r"\"),
+    ];
+    let text = path.to_string_lossy().into_owned();
+    let text = escapes
+        .iter()
+        .fold(text, |text, (from, to)| text.replace(from, to));
+    text.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_local_disk_is_listed_once() {
+        let mounts = Mounts::parse(
+            r"1 0 8:1 / / rw - ext4 /dev/sda1 rw
+2 1 0:5 / /proc rw - proc proc rw
+3 1 8:17 /site /srv/site rw - xfs /dev/sdb1 rw
+4 1 8:17 / /mnt/my\040disk rw - xfs /dev/sdb1 rw
+5 1 0:40 / /mnt/far rw - nfs4 far:/ rw
+6 1 7:0 / /snap/core ro - squashfs /dev/loop0 ro
+7 1 8:1 /usr /usr ro - ext4 /dev/sda1 rw",
+        );
+        assert_eq!(mounts.writable, ["/", "/mnt/my disk"].map(Path::new));
+        assert_eq!(mounts.points.len(), 7);
+    }
+}
