@@ -33,7 +33,14 @@ def wait_writes(host, amount):
 
 def wait_no_problem(managed):
     managed.wait_redundant()
-    wait(lambda: [node["problems"] for node in managed[0].status()["nodes"]] == [[], [], []])
+
+    def has_none():
+        for node in managed[0].status()["nodes"]:
+            # The tests' administrator has no password.
+            others = [each for each in node["problems"] if "trusts 127" not in each["message"]]
+            assert others == []
+
+    wait(has_none)
 
 
 def depose(managed):

@@ -1,6 +1,7 @@
 """The server's clients other than one local app: other hosts, the socket, and every node's pool."""
 
 import os
+import signal
 from contextlib import ExitStack, closing
 
 import psycopg
@@ -103,6 +104,43 @@ def test_a_new_server_gets_no_administrator_without_a_password(managed, engine):
         assert host.run("setpriv", "--reuid=postgres", *psql, "-cSELECT 7") == "7\n"
         refusal = host.run("setpriv", "--reuid=nobody", *psql, "-cSELECT 7", code=2)
         assert "Peer authentication failed" in refusal
+
+
+def test_an_administrator_without_a_password_is_reported_until_it_has_one(managed, engine):
+    """The steps are those of the upgrade notes."""
+    managed.start(*ITEMS, nodes=2)
+    hosts = managed[:2]
+    hosts[0].wait_problem("without a password as", hosts[0].db.admin)
+    assert "hint: the server trusts 127.0.0.1" in hosts[0].cli("status", code=None)
+
+    password = managed.directory / "password"
+    password.touch(0o600)
+    for host in reversed(hosts):
+        host.stop()
+        host.start(password_file=str(password))
+        managed.wait_redundant(hosts)
+    writer, standby = managed.roles()
+    if engine == "postgres":
+        writer.db.sql("ALTER ROLE postgres PASSWORD 'secret'")
+        password.write_text("secret\n")
+        for host in (standby, writer):
+            rules = host.store.data_dir / "pg_hba.conf"
+            rules.write_text(rules.read_text().replace("trust", "scram-sha-256"))
+            pid = (host.store.data_dir / "postmaster.pid").read_text().split()[0]
+            os.kill(int(pid), signal.SIGHUP)
+    else:
+        open_accounts = "SELECT CONCAT(QUOTE(user), '@', QUOTE(host)) FROM mysql.user"
+        accounts = writer.db.column(f"{open_accounts} WHERE user IN ('root', '')")
+        changes = ", ".join(f"{account} IDENTIFIED BY 'secret'" for account in accounts)
+        writer.db.sql(f"ALTER USER {changes}")
+        password.write_text("secret\n")
+
+    managed.hand_over(standby)
+    assert wait(standby.store.shell, "SELECT count(*) FROM items") == "2\n"
+    for host in (writer, standby):
+        with pytest.raises(ERRORS, match="(?i)denied|password"):
+            host.db.sql("SELECT 7")
+        wait(lambda host=host: "without a password" not in str(host.replica()["problems"]))
 
 
 @pytest.mark.engines("postgres")

@@ -145,16 +145,9 @@ pub(super) fn passwordless_advice(
         false => "give each a password with ALTER USER, and put it in the settings of its clients",
     };
     let advice = advice(accounts, message, next)?;
-    // An operator whose own login has no password knows this.
-    let is_known = matches!(config.url.password(), Ok(None));
-    match (is_new, is_known) {
-        (true, _) => Some(advice),
-        (false, true) => None,
-        (false, false) => Some(Error {
-            code: Code::Hint,
-            ..advice
-        }),
-    }
+    // The agent cannot close such a login by itself, because the app may be using it.
+    let code = if is_new { advice.code } else { Code::Hint };
+    Some(Error { code, ..advice })
 }
 
 /// Refuses to create a server whose administrator has no password. The agent logs in over TCP, where the server cannot
