@@ -86,7 +86,8 @@ enum Stage {
     Undecided,
     /// No node can supply the files that count. This node goes on with its own meanwhile.
     Waiting,
-    /// Like `Waiting`, but the node that has them is there, and must be the writer before it can supply its databases.
+    /// Like `Waiting`, but this node must not get the writer's role: another stands in for the node that has the files, or
+    /// that node must be the writer before it can supply its databases.
     Yielding,
     /// The files that count are on their way.
     Fetching,

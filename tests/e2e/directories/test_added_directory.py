@@ -53,6 +53,10 @@ def restart(hosts, host):
     hosts.wait_redundant()
 
 
+def ranks(host):
+    return {each["node"]: each["rank"] for each in host.get("/v1/safety").json()["candidates"]}
+
+
 def check(hosts, standbys, expected):
     wait(lambda: [contents(host.files) for host in hosts] == [expected] * 3)
     for host in standbys:
@@ -68,6 +72,9 @@ def test_no_visitor_sees_the_copy_of_a_standby_that_restarts_first(hosts):
     add_directory(writer)
     writer.stop()
     wait(lambda: hosts.roles()[0] in standbys)
+    # The role must not pass on to the other standby, for which visitors would wait once more.
+    stand_in, other = hosts.roles()
+    wait(lambda: ranks(stand_in)[other.name] == "last-resort")
     writer.start()
     assert wait(lambda: visit(standbys[0], "/edited").expect(200)).text == "paid"
     check(hosts, standbys, WRITERS)

@@ -287,7 +287,11 @@ impl Origins {
             );
             return added.keep_all().await;
         }
-        added.wait();
+        if poll.has_stand_in(&origin, &self.own) {
+            added.yield_role();
+        } else {
+            added.wait();
+        }
         Ok(())
     }
 

@@ -129,6 +129,13 @@ impl Poll {
         })
     }
 
+    /// Whether a node other than `own` is the writer in the source's place. That node hands over once the source has
+    /// returned, and must not choose a standby that lacks the files as it does.
+    pub(super) fn has_stand_in(&self, origin: &Origin, own: &str) -> bool {
+        let nodes = self.writer.as_ref().zip(origin.source.as_ref());
+        nodes.is_some_and(|(writer, source)| writer != own && *writer != source.node)
+    }
+
     /// Whether the source has the directory, and is about to settle it.
     pub(super) fn is_preparing(&self, directory: &str, source: &Source) -> bool {
         let report = self.reports.get(&source.node);
@@ -240,6 +247,26 @@ mod tests {
             ..Origin::default()
         };
         assert_eq!(origin.own_files("a"), OwnFiles::ChangedSince(since));
+    }
+
+    #[test]
+    fn only_a_standby_beside_a_stand_in_gives_up_its_rank() {
+        let origin = Origin {
+            source: Some(Source {
+                node: "source".to_owned(),
+                since: None,
+            }),
+            ..Origin::default()
+        };
+        let yields = |writer: Option<&str>| {
+            let poll = Poll {
+                writer: writer.map(str::to_owned),
+                ..Poll::default()
+            };
+            poll.has_stand_in(&origin, "a")
+        };
+        assert!(yields(Some("b")));
+        assert!(!yields(Some("a")) && !yields(Some("source")) && !yields(None));
     }
 
     #[test]
