@@ -136,8 +136,8 @@ def test_passthrough_and_the_mirror_resume_with_their_records(machines, recorded
     for machine in machines:
         assert wait(visit, machine) == recorded["visit"]
         assert machine.sh("runuser -u nobody -- basic-agent audit 2>&1", code=1).count("closed")
-    # Unpacking has replaced a replicated directory on both hosts, and the one that refills it
-    # first gets the writer's role.
+    # A writer that needs more than 3 s to catch up, as on a busy machine, hands over to a node
+    # that has caught up.
     if wait(writer_of_pair, first) == second.name:
         first.sh(f"basic-agent handover {first.name}")
     wait(assert_standby, first, second)

@@ -131,3 +131,27 @@ def test_a_single_node_holds_its_requests(engine, directory):
             configure(host, "--add app.directories=/srv/invoices")
             host.sh("systemctl restart basic-agent")
             stack.wait_well()
+
+
+@pytest.mark.engines("postgres")
+def test_a_change_or_a_deployment_loses_a_logical_slot_only_with_consent(engine, directory):
+    def sql(host, statement):
+        return host.sh(f'cd /; runuser -u postgres -- psql shop -Atc "{statement}"')
+
+    with servers(directory, engine, 2) as stack:
+        first = stack.hosts[0]
+        for host in stack.hosts:
+            host.sh("pg_conftool set wal_level logical; systemctl try-restart 'postgresql@*'")
+        stack.form_cluster()
+        first.sh("install -d -o shop /srv/invoices")
+        for command in ("configure --add app.directories=/srv/invoices", "deploy v2"):
+            stack.wait_well()
+            sql(first, "SELECT pg_create_logical_replication_slot('search', 'pgoutput')")
+            wait(first.sh, "basic-agent database writer --json | grep search")
+            before = settings_of(stack)
+            assert "--lose-slots" in first.agent(command).expect(1)
+            assert settings_of(stack) == before
+            assert "search" in sql(first, "SELECT slot_name FROM pg_replication_slots")
+            first.agent(f"{command} --lose-slots").expect()
+            drop = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots"
+            sql(first, f"{drop} WHERE slot_name = 'search'")

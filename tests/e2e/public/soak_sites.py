@@ -10,8 +10,9 @@ import pytest
 
 from harness.steps.backups import restorable_moment
 from harness.steps.systemd import detect, drop_in, set_up
-from harness.support import request, run, wait
+from harness.support import wait
 from lifecycle.steps import CONFIG
+from public.backups import STORE, api, back_up, copy_backups, recover
 from public.internet import OTHER_NAME
 from public.journey import assert_same_everywhere, form_cluster, observe, renew, there_and_back
 from public.sites import (
@@ -33,7 +34,7 @@ from public.sites import (
 )
 
 SITE_FILE = "/etc/nginx/sites-enabled/shop"
-STORE, KEY, EDIT = "/var/backups/shop", "/etc/backup.key", "# the last edit"
+EDIT = "# the last edit"
 # What breaks a standby, what repairs it, and what the test must name.
 DEFECTS = {
     "library": (f"mv {LIBRARY} /srv/kept", f"mv /srv/kept {LIBRARY}", "shop_library"),
@@ -46,11 +47,6 @@ DEFECTS = {
 @pytest.fixture
 def mounts():
     return MOUNTS
-
-
-def api(machine, path):
-    with machine.network:
-        return request(9401, path)
 
 
 def finding(machine, kind):
@@ -192,24 +188,6 @@ def test_a_new_name_gets_its_redirect_and_outlasts_a_rollback(boot, directory):
         assert internet.get("/", name=name) == "news"
 
 
-def back_up(first, second):
-    """Sets the first host up with a continuous backup, and gives the second its key."""
-    first.sh(f"install -d {STORE}; umask 77; openssl rand -hex 32 >{KEY}")
-    backup = {"dir": STORE, "key_file": KEY, "continuous": "true"}
-    flags = " ".join(f"--set backup.{key}={value}" for key, value in backup.items())
-    set_up(first, detect(first, "init", f"--public {flags}"))
-    restorable_moment(SimpleNamespace(get=lambda path: api(first, path)))
-    wait(first.sh, f"ls {STORE}/*.backup")
-    second.write(KEY, first.sh(f"cat {KEY}"))
-    second.sh(f"chmod 600 {KEY}")
-
-
-def copy_backups(first, second):
-    """The agent may rename a file during the copy."""
-    source, target = f"/proc/{first.init()}/root{STORE}", f"/proc/{second.init()}/root/mnt"
-    wait(run, "cp", "-au", source, target)
-
-
 def edit_site(machine):
     """Returns once the backups have new settings."""
     versions = f"ls {STORE}/continuous/settings"
@@ -217,11 +195,6 @@ def edit_site(machine):
     machine.sh(f"sed -i --follow-symlinks '1i {EDIT}' {SITE_FILE}")
     machine.sh("basic-agent configure --public --yes")
     wait(lambda: machine.sh(versions) != before)
-
-
-def recover(machine, flags, code=0):
-    own = f"--key-file {KEY} --service --yes --advertise {machine.address}:9400"
-    return machine.sh(f"basic-agent init --recover /mnt/shop {own} {flags} 2>&1", code)
 
 
 def test_a_recovery_has_the_last_edit_of_a_site(boot, directory):
