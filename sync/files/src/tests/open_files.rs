@@ -236,7 +236,9 @@ async fn a_log_that_two_nodes_write_is_kept_as_one_growing_conflict_on_each() {
     drop(logs);
     until("the last version has won", || cluster.is_equal()).await;
     assert_eq!(cluster.read(0, "log").unwrap(), "11111");
-    assert_eq!(cluster.kept(Kept::Conflicts), ["0000".to_owned()].into());
+    // The winner's conflict is discarded just after the winner is at its path.
+    let has_only_loser = || cluster.kept(Kept::Conflicts) == ["0000".to_owned()].into();
+    until("only the loser is a conflict", has_only_loser).await;
 }
 
 #[tokio::test]
