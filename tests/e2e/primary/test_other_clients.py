@@ -1,6 +1,7 @@
 """The server's clients other than one local app: other hosts, the socket, and every node's pool."""
 
 import os
+import re
 import signal
 from contextlib import ExitStack, closing
 
@@ -137,9 +138,17 @@ def test_an_administrator_without_a_password_is_reported_until_it_has_one(manage
 
     managed.hand_over(standby)
     assert wait(standby.store.shell, "SELECT count(*) FROM items") == "2\n"
-    for host in (writer, standby):
-        with pytest.raises(ERRORS, match="(?i)denied|password"):
+
+    def refusal(host):
+        try:
             host.db.sql("SELECT 7")
+        except ERRORS as error:
+            return str(error).lower()
+        return ""
+
+    # PostgreSQL gets the new rules once the agent has noticed the reload.
+    for host in (writer, standby):
+        wait(lambda host=host: re.search("denied|password", refusal(host)) is not None)
         wait(lambda host=host: "without a password" not in str(host.replica()["problems"]))
 
 
