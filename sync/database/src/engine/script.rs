@@ -22,6 +22,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use basic_database_types::{Code, Error, Omission};
 use basic_os::atomic;
+use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use serde::{Deserialize, Serialize};
 
 use super::mysql::Mysql;
@@ -187,8 +188,7 @@ impl<'a> Writer<'a> {
             return Ok(Err(error));
         }
         let length = self.file.seek(SeekFrom::End(0))? - content;
-        self.file
-            .write_all_at(line(length).as_bytes(), mark.offset)?;
+        self.overwrite(&line(length), mark.offset)?;
         self.has_parts = true;
         Ok(Ok(()))
     }
@@ -203,10 +203,16 @@ impl<'a> Writer<'a> {
         }
         write(self.file.try_clone()?).await?;
         if self.has_parts {
-            let header = header(self.config, VERSION);
-            self.file.write_all_at(header.as_bytes(), 0)?;
+            self.overwrite(&header(self.config, VERSION), 0)?;
         }
         Ok(self.file.write_all(TRAILER.as_bytes())?)
+    }
+
+    /// A program that writes to the file shares its flags, and `pg_dump` sets `O_APPEND` from version 16 on. With that
+    /// flag, Linux appends a write whatever its offset.
+    fn overwrite(&self, line: &str, offset: u64) -> io::Result<()> {
+        fcntl_setfl(self.file, fcntl_getfl(self.file)? - OFlags::APPEND)?;
+        self.file.write_all_at(line.as_bytes(), offset)
     }
 
     pub(crate) fn mark(&mut self) -> io::Result<Mark> {
@@ -425,6 +431,12 @@ mod tests {
         Config::new("n1", Some(url), PathBuf::new())
     }
 
+    /// Writes as `pg_dump` does.
+    fn append(file: &mut File, text: &str) -> io::Result<()> {
+        fcntl_setfl(&*file, OFlags::APPEND)?;
+        file.write_all(text.as_bytes())
+    }
+
     /// Writes a script whose other databases contain their names. Writing `broken` fails halfway.
     async fn script(others: &[&str]) -> File {
         let config = config();
@@ -436,7 +448,7 @@ mod tests {
                 statements: Vec::new(),
             };
             let adding = writer.add_part(&part, |mut file| async move {
-                file.write_all(name.as_bytes())?;
+                append(&mut file, name)?;
                 match *name {
                     "broken" => Err(truncated()),
                     _ => Ok(()),
@@ -444,7 +456,7 @@ mod tests {
             });
             assert_eq!(adding.await.unwrap().is_err(), *name == "broken");
         }
-        let adding = writer.add_dump(|mut file| async move { Ok(file.write_all(b"SELECT 1;")?) });
+        let adding = writer.add_dump(|mut file| async move { Ok(append(&mut file, "SELECT 1;")?) });
         adding.await.unwrap();
         file
     }
