@@ -142,8 +142,9 @@ def test_a_stopped_agent_leaves_the_role_to_the_operator(engine, directory):
         first.sh("systemctl stop basic-agent")
         unchanged = files(first)
         assert "--as standby" in first.agent("uninstall --yes").expect(1)
+        assert "--lose-writes" in first.agent("uninstall --yes --as writer").expect(1)
         assert files(first) == unchanged
-        uninstall_writer(first, before, "--as writer")
+        uninstall_writer(first, before, "--as writer --lose-writes")
         assert_plain_server_has(first, {"a"})
 
 

@@ -39,7 +39,7 @@ pub(super) struct Uninstall {
     /// Do not ask.
     #[arg(long)]
     yes: bool,
-    /// Go on even if a node that leaves the cluster may have the only copy of acknowledged writes.
+    /// Go on even if a node that leaves the cluster, or that is left behind, may have the only copy of acknowledged writes.
     #[arg(long)]
     lose_writes: bool,
     #[command(flatten)]
@@ -76,7 +76,7 @@ impl Uninstall {
             .then(|| Cluster::find(Installed::open(&self.credentials, environment)?, output));
         let cluster = cluster.transpose()?;
         let role = match (&cluster, host.interrupted().or(wanted)) {
-            (Some(cluster), _) => role::decide(&cluster.standing, wanted)?,
+            (Some(cluster), _) => role::decide(&cluster.standing, wanted, self.lose_writes)?,
             (None, Some(role)) => role,
             (None, None) => {
                 output.remark("the agent is uninstalled, and the app stays stopped, because this host was a standby. `basic-agent uninstall --as writer` would start it");
