@@ -12,6 +12,7 @@
 //! The directory's state has the file `unsettled` until it is settled, the list `listing.1`, and the tree `set-aside/`.
 //! The list is frames of [`crate::codec`]: a [`ListingHead`], and then the keys, each after its parent.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Write as _};
@@ -38,7 +39,7 @@ use crate::peers::Link;
 use crate::report::ProblemKind;
 use crate::root::{Place, Root, Stat};
 use crate::tree::Tree;
-use crate::{Directories, Outcome, codec, kept};
+use crate::{Directories, Outcome, codec, journal, kept};
 
 const MARKER: &str = "unsettled";
 const LISTING: &str = "listing.1";
@@ -100,6 +101,29 @@ struct ListingHead {
     inode: u64,
     /// When the node became the writer, in nanoseconds since 1970.
     since: u64,
+}
+
+/// Deletes the indexes of the directories that are no longer in the settings. The nodes' copies drift apart from now
+/// on, so such a directory must count as added if it returns. Its trash and its conflicts stay. Blocks.
+///
+/// # Errors
+/// [`crate::Config::state_dir`] cannot be listed or changed.
+pub fn forget_removed(state_dir: &Path, listed: &BTreeMap<String, PathBuf>) -> io::Result<()> {
+    for entry in paths::if_present(fs::read_dir(state_dir))?
+        .into_iter()
+        .flatten()
+    {
+        let entry = entry?;
+        let is_listed = listed.keys().any(|name| entry.file_name() == name.as_str());
+        if is_listed || !entry.file_type()?.is_dir() {
+            continue;
+        }
+        for name in [journal::ROTATED_FILE, journal::FILE, index::FILE] {
+            paths::if_present(fs::remove_file(entry.path().join(name)))?;
+        }
+        atomic::sync_directory(&entry.path())?;
+    }
+    Ok(())
 }
 
 /// Lists this node's copy of a directory that other nodes replicate already, unless that has been done. The node has

@@ -17,6 +17,8 @@ use crate::entry::{Entry, Key};
 
 /// No path has this byte.
 const APPENDING: u8 = 0;
+pub(crate) const FILE: &str = "journal.1";
+pub(crate) const ROTATED_FILE: &str = "journal.1.old";
 
 pub(crate) struct Journal {
     path: PathBuf,
@@ -29,7 +31,7 @@ pub(crate) struct Journal {
 
 impl Journal {
     pub(crate) fn open(directory: &Path) -> Self {
-        let (path, rotated) = (directory.join("journal.1"), directory.join("journal.1.old"));
+        let (path, rotated) = (directory.join(FILE), directory.join(ROTATED_FILE));
         let mut recovered = HashMap::new();
         for file in [&rotated, &path].into_iter().flat_map(File::open) {
             let mut file = BufReader::new(file);

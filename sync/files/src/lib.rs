@@ -76,7 +76,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-pub use added::{Added, OwnFiles, list_copy};
+pub use added::{Added, OwnFiles, forget_removed, list_copy};
 pub use archive::Gap;
 pub use archive::{Archive, FilesRestored, SqliteAccess};
 pub use check::{ArchiveCheck, check_archive};

@@ -103,6 +103,27 @@ def test_the_writers_files_win_if_it_stops_first_and_starts_last(hosts):
     check(hosts, standbys, WRITERS)
 
 
+def test_the_writers_files_win_in_a_directory_that_returns(hosts):
+    writer, *standbys = hosts.roles()
+    for host in [*standbys, writer]:
+        restart(hosts, host)
+    wait(lambda: [contents(host.files) for host in hosts] == [WRITERS] * 3)
+    for host in hosts:
+        del host.settings["app"]["directories"]
+        host.stop()
+        host.start()
+        hosts.wait_redundant()
+
+    writer, *standbys = hosts.roles()
+    for host in standbys:
+        (host.files / "edited").write_text("outdated")
+        (host.files / "new").unlink()
+    for host in [*standbys, writer]:
+        restart(hosts, host)
+    wait(lambda: [contents(host.files) for host in hosts] == [WRITERS] * 3)
+    wait(writer.cli, "directories verify")
+
+
 def test_the_writers_databases_win(hosts):
     writer, *standbys = hosts.roles()
 

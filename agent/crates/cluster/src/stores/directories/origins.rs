@@ -87,7 +87,7 @@ pub fn has_one_writer(settings: &Config) -> bool {
 /// Begins to serve the other nodes, and returns the task that settles this node's added directories.
 ///
 /// # Errors
-/// The stored file cannot be read.
+/// The stored file cannot be read, or the index of a removed directory cannot be deleted.
 pub fn open(
     settings: &Config,
     rpc: &Rpc,
@@ -101,6 +101,8 @@ pub fn open(
     });
     let mut knowledge: Knowledge = parsed.unwrap_or_default();
     let paths = settings.directories.paths.clone();
+    let state_dir = super::state_dir(settings);
+    basic_directories::forget_removed(&state_dir, &paths)?;
     let added = Vec::from_iter(parts.directories.iter().flat_map(Directories::added));
     let interrupted = knowledge.tenure.take();
     knowledge.origins.retain(|name, _| paths.contains_key(name));
@@ -120,7 +122,7 @@ pub fn open(
         parts,
         paths,
         path,
-        state_dir: super::state_dir(settings),
+        state_dir,
         added,
         replicates_databases: settings.replicates_sqlite_files(),
         knowledge: Mutex::new(knowledge),
