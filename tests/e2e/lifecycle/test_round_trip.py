@@ -51,7 +51,9 @@ def test_a_server_becomes_a_cluster_and_comes_back(engine, directory):
 
         first.sh(f"install -d -o shop -m 700 {INVOICES}; echo 1 >{INVOICES}/first")
         first.sh(f"install -d -o shop -m 755 {SCANS}")
-        second.sh(f"install -d -o shop -m 700 {SCANS}")
+        second.sh(f"install -d -o shop -m 700 {SCANS}; touch {SCANS}/only-here")
+        assert "writer has no files" in configure(second, f"--add app.directories={SCANS}", 1)
+        second.sh(f"rm {SCANS}/only-here")
         with visitor(first) as at_first, visitor(second) as at_second:
             configure(first, f"--add app.directories={INVOICES} --add app.directories={SCANS}")
         assert at_first.failures + at_second.failures == []

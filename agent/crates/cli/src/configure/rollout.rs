@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use basic_agent_app::turn::{Cover, END_TURN, Purpose, TAKE_TURN, TurnRequest};
 use basic_agent_cluster::rpc;
+use basic_agent_cluster::stores::directories::origins;
 use basic_agent_release::rollout::command::{Next, Sequence};
 use basic_agent_release::rollout::{Kind, Step};
 use basic_agent_setup::configure::change::{Change, Phase, Records};
@@ -172,7 +173,14 @@ impl<'a> Rollout<'a> {
                 this.absent.push(id);
                 continue;
             };
-            let response = cluster.ask(address, &Request::Check(cluster.change.clone()));
+            let is_source = origins::has_one_writer(&agent.loaded.config)
+                && this.roles.as_ref().is_some_and(|roles| roles.writer == id);
+            let checked = if is_source {
+                cluster.change.for_writer()?
+            } else {
+                cluster.change.clone()
+            };
+            let response = cluster.ask(address, &Request::Check(checked));
             if matches!(response, Ok(Response::Declined(ability)) if ability != Ability::Witness) {
                 this.absent.push(id.clone());
             }

@@ -47,6 +47,10 @@ pub struct Change {
     pub(crate) server: Option<NewServer>,
     /// Unset in the changes that releases up to 0.2.0 have stored or sent, in which a job without a user ran as root.
     pub(crate) has_safe_defaults: bool,
+    /// New directories that have files on the host of the command. The writer refuses the change if one of them has none
+    /// there, because all hosts would get that empty copy.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) filled: Vec<PathBuf>,
     /// This copy is for the node on which the change was made.
     #[serde(skip)]
     pub(crate) is_own: bool,
@@ -128,6 +132,17 @@ impl Change {
             is_own: true,
             ..self.clone()
         }
+    }
+
+    /// The copy that the writer checks if the change was made on another node.
+    pub fn for_writer(&self) -> Result<Self> {
+        let mut change = self.clone();
+        for path in self.owners.keys() {
+            if paths::read_dir(path).map_err(about(path))?.next().is_some() {
+                change.filled.push(path.clone());
+            }
+        }
+        Ok(change)
     }
 
     /// When it was made, in milliseconds since the Unix epoch.

@@ -171,6 +171,7 @@ fn plan(change: &Change) -> Result<Planned> {
     for edit in &changed {
         obstacles.note(check_edit(&mut host, edit, change, &node));
     }
+    obstacles.note(require_files(&mut host, &changed, change));
     let mut copies = Copies::default();
     let mut files = Vec::new();
     for file in &change.files {
@@ -369,6 +370,23 @@ fn around(site: SiteSteps, mut entries: Vec<Entry>) -> Vec<Entry> {
         site.early.into_iter().map(|it| it.at(Stage::Preparation)),
     );
     entries
+}
+
+/// See [`Change::filled`].
+fn require_files(host: &mut dyn Host, changed: &[Edit], change: &Change) -> Result<()> {
+    let directories = changed.iter().filter(|edit| edit.field() == "directories");
+    for path in directories.flat_map(Edit::texts).map(PathBuf::from) {
+        if change.filled.contains(&path) && host.list(&path)?.is_empty() {
+            return Err(refuse(
+                format!(
+                    "the writer has no files in {}, so every host would get an empty directory",
+                    path.display()
+                ),
+                "first make the host that has the files the writer, with `basic-agent handover`. If they are not needed, move them away",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// A host may have files of its own in a new directory: uploads from its time as the writer, or an outdated copy.
