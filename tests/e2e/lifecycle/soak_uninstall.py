@@ -68,6 +68,16 @@ def test_a_host_that_was_removed_while_it_was_off_can_be_uninstalled(engine, dir
         assert_no_site(third)
 
 
+def test_a_standby_that_cannot_tell_its_cluster_exits_with_1(engine, directory):
+    with servers(directory, engine, 2) as stack:
+        first, second = stack.hosts
+        stack.form_cluster()
+        first.destroy()
+        said = second.agent("uninstall --yes --as standby").expect(1)
+        assert "still counts on this node" in said and "is uninstalled" in said
+        assert_no_site(second)
+
+
 def test_init_takes_up_the_kept_settings(engine, directory):
     with servers(directory, engine, 2) as stack:
         first, second = stack.hosts

@@ -101,9 +101,12 @@ impl Uninstall {
             output.remark(format_args!("warning: {}", shown(&warning)));
         }
         confirm(&lines, self.yes, output)?;
+        let mut has_left = true;
         match (&cluster, role) {
             (Some(cluster), Role::Writer) => cluster.dissolve(self.lose_writes, output)?,
-            (Some(cluster), Role::Standby) => cluster.depart(self.lose_writes, output)?,
+            (Some(cluster), Role::Standby) => {
+                has_left = cluster.depart(self.lose_writes, output)?
+            }
             (None, _) => {}
         }
         host.finish(removal, output)?;
@@ -111,7 +114,7 @@ impl Uninstall {
             Role::Writer => "the agent is uninstalled, and this host is a plain server",
             Role::Standby => "the agent is uninstalled",
         });
-        Ok(())
+        has_left.then_some(()).ok_or(CliError::Attention)
     }
 }
 
@@ -332,10 +335,11 @@ impl Cluster {
             && self.agent.get("/v1/safety").is_ok_and(has_others)
     }
 
-    /// Stops this node's agent in order, and has another node remove it.
-    fn depart(&self, lose_writes: bool, output: &mut Output) -> Result<(), CliError> {
+    /// Stops this node's agent in order, and has another node remove it. Returns false if the cluster may still count
+    /// on this node.
+    fn depart(&self, lose_writes: bool, output: &mut Output) -> Result<bool, CliError> {
         if self.others.is_empty() || doctor::is_removed(&self.agent.loaded.config.node.data_dir) {
-            return Ok(());
+            return Ok(true);
         }
         output.remark("stopping the agent");
         let stopped = systemctl(&["stop", "basic-agent.service"]).run();
@@ -344,19 +348,21 @@ impl Cluster {
         let peers = Vec::from_iter(self.others.iter().filter_map(|(_, address)| *address));
         let announcing = departure::announce(&connector, &peers, &self.own_id, user(), lose_writes);
         match block_on(async { Ok(announcing.await) })? {
-            Ok(None) => {}
-            Ok(Some(refusal)) => {
-                return Err(failure(format!(
-                    "{}. Its agent is stopped, and nothing else was changed\n  next: run `sudo systemctl start basic-agent`, and repeat the command once `basic-agent status` shows an in-sync standby. --lose-writes gives up those writes instead",
-                    shown(&refusal.reason)
-                )));
+            Ok(None) => Ok(true),
+            Ok(Some(refusal)) => Err(failure(format!(
+                "{}. Its agent is stopped, and nothing else was changed\n  next: run `sudo systemctl start basic-agent`, and repeat the command once `basic-agent status` shows an in-sync standby. --lose-writes gives up those writes instead",
+                shown(&refusal.reason)
+            ))),
+            Err(error) => {
+                output.remark(format_args!(
+                    "warning: the cluster still counts on this node: {}. Run `basic-agent remove {}` on another host",
+                    shown(&error.to_string()),
+                    self.own_id
+                ));
+                // A standby site or a replaced one is no member of the cluster that it has known.
+                Ok(self.standing == Standing::Retired
+                    && !self.agent.loaded.config.node.is_witness())
             }
-            Err(error) => output.remark(format_args!(
-                "warning: the cluster still counts on this node: {}. Run `basic-agent remove {}` on another host",
-                shown(&error.to_string()),
-                self.own_id
-            )),
         }
-        Ok(())
     }
 }
