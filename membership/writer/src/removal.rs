@@ -20,7 +20,10 @@ pub fn may_hold_only_copy<P>(
     let Some(record) = quorum.record_in_use() else {
         return is_member && !reports.get(node).is_some_and(|report| report.is_empty);
     };
-    if !reports.contains_key(node) && is_member && may_be_outdated(quorum) {
+    // A node's report and its vote travel on two connections, which fail at different times.
+    let is_present =
+        reports.contains_key(node) && quorum.connected.iter().any(|peer| peer.name == node);
+    if !is_present && is_member && may_be_outdated(quorum) {
         return true;
     }
     let has_its_writes = |holder: &Node| {
@@ -55,6 +58,10 @@ mod tests {
 
     /// The nodes that may hold the only copy, as the first of `present` sees it. Each letter is a node, and `w` writes.
     fn needed(voters: &str, standbys: &str, present: &str) -> String {
+        needed_with_reports(voters, standbys, present, present)
+    }
+
+    fn needed_with_reports(voters: &str, standbys: &str, present: &str, reporting: &str) -> String {
         let node = |name: char| Node::new(name, name.into());
         let mut version = Version::founded(None, &node('w'), 1);
         version.revision = 1;
@@ -76,7 +83,7 @@ mod tests {
             data_term: 1,
             ..Report::default()
         };
-        let reports = Reports::from_iter(present.chars().map(|it| (it.to_string(), report(it))));
+        let reports = Reports::from_iter(reporting.chars().map(|it| (it.to_string(), report(it))));
         let others = "wab".chars().filter(|name| !present.starts_with(*name));
         others
             .filter(|name| may_hold_only_copy(&name.to_string(), true, &quorum, &reports))
@@ -107,5 +114,10 @@ mod tests {
     fn without_a_majority_any_absent_node_may_have_written() {
         assert_eq!(needed("w", "a", "a"), "wb");
         assert_eq!(needed("wab", "ab", "w"), "ab");
+    }
+
+    #[test]
+    fn the_last_report_of_a_lost_voter_proves_nothing() {
+        assert_eq!(needed_with_reports("w", "a", "a", "aw"), "wb");
     }
 }
