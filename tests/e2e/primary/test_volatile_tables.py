@@ -92,7 +92,8 @@ def test_a_logical_slot_is_lost_only_with_consent_or_with_its_writer(managed):
             wait(lambda host=host: host.get("/v1/writer").json().get("logical_slots") == [slot])
 
     create("search")
-    for command in ("handover", "handover --test", f"database writer {second.name}", "deploy v2"):
+    moves = "handover", "handover --test", f"database writer {second.name}", "deploy v2"
+    for command in (*moves, f"remove {first.name} --yes"):
         refusal = third.cli(command, code=1)
         assert "miss changes: search" in refusal and "--lose-slots" in refusal, command
     assert "already" in third.cli("handover", first.name)

@@ -10,9 +10,9 @@ use basic_agent_cluster::operations::{
 };
 use basic_agent_types::access::Role;
 use basic_agent_types::audit::AuditPage;
+use basic_agent_types::jobs::refuse_slot_loss;
 use basic_agent_types::members::{Decided, Leaving, SetWeight};
 use basic_agent_types::{Attribution, duration_ms};
-use basic_membership::Cluster;
 use serde::Deserialize;
 use serde_json::Value;
 use utoipa::IntoParams;
@@ -116,7 +116,7 @@ async fn weight(
 #[utoipa::path(delete, path = "/v1/members/{id}", params(("id" = String, Path), RemovalQuery),
     request_body = Option<Attribution>, responses((status = 200, body = Decided), (status = 202, body = Leaving)))]
 async fn remove(
-    State(cluster): State<Cluster>,
+    State(api): State<Api>,
     State(shutdown): State<Shutdown>,
     State(operations): State<Operations>,
     Named(id): Named<String>,
@@ -134,7 +134,7 @@ async fn remove(
         caller.require_verified_admin("giving up acknowledged writes")?;
     }
     let actor = caller.actor(by, why)?;
-    if id == cluster.identity().id.as_str() {
+    if id == api.cluster.identity().id.as_str() {
         operations.record_leave(&actor).await;
         shutdown.stop.send_replace(true);
         let body = Leaving {
@@ -147,6 +147,12 @@ async fn remove(
     if query.lose_writes {
         let removed = operations.remove_losing_writes(&id, &actor, query.force);
         return Ok(respond(Action::Remove, &removed.await.map_err(problem)?));
+    }
+    if let Some(database) = api.database()
+        && database.report().writer.as_ref() == Some(&id)
+    {
+        // The further servers follow this one's writer.
+        refuse_slot_loss(&[database.logical_slots(), api.0.databases.logical_slots()].concat())?;
     }
     execute(&operations, &id, Action::Remove, &actor, query.force).await
 }
