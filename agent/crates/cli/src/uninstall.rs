@@ -105,7 +105,7 @@ impl Uninstall {
         match (&cluster, role) {
             (Some(cluster), Role::Writer) => cluster.dissolve(self.lose_writes, output)?,
             (Some(cluster), Role::Standby) => {
-                has_left = cluster.depart(self.lose_writes, output)?
+                has_left = cluster.depart(self.lose_writes, output)?;
             }
             (None, _) => {}
         }
