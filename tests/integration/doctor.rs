@@ -44,6 +44,21 @@ async fn wait_for_fact(cluster: &Cluster, node: u16, name: &str, verdict: &str, 
     .unwrap();
 }
 
+/// Waits for a report that has the ports' holders. `doctor` reads every process for them, and on a busy machine it
+/// reports them as unknown after a time limit.
+async fn doctor_with_ports(cluster: &Cluster, node: u16) -> (Output, Value) {
+    wait_until("the ports to be checked", LIMIT, || async {
+        let (output, report) = doctor(cluster, node).await;
+        let mut checks = report["checks"].as_array().unwrap().iter();
+        match checks.find(|check| check["name"] == "ports") {
+            Some(unknown) => Err(format!("it says {unknown}")),
+            None => Ok((output, report)),
+        }
+    })
+    .await
+    .unwrap()
+}
+
 /// Occupies a port until the test ends, with a server that responds 404 to everything.
 pub(crate) fn strange_server(address: SocketAddr) {
     let listener = TcpListener::bind(address).unwrap();
@@ -64,7 +79,7 @@ async fn doctor_recognizes_the_resources_of_a_running_agent() {
     // Reachability and clock offsets are known after a few gossip rounds.
     wait_for_fact(&cluster, 1, "advertised address", "ok", "others reach it").await;
     wait_for_fact(&cluster, 1, "clocks", "ok", "1 compared").await;
-    let (output, report) = doctor(&cluster, 1).await;
+    let (output, report) = doctor_with_ports(&cluster, 1).await;
     assert_eq!(output.code, Some(0), "{report:#}");
     let seed = format!("seed {}", cluster.node(2).peer());
     for (name, word) in [
@@ -102,7 +117,7 @@ async fn doctor_names_what_prevents_a_start_and_changes_nothing() {
     let node = cluster.node(1);
     strange_server(node.app());
     let _taken = TcpListener::bind(node.proxy()).unwrap();
-    let (output, report) = doctor(&cluster, 1).await;
+    let (output, report) = doctor_with_ports(&cluster, 1).await;
     assert_eq!(output.code, Some(1), "{report:#}");
     let app = check(&report, "app");
     assert_eq!(app["verdict"], "failure", "{app}");
@@ -142,7 +157,7 @@ async fn doctor_reports_a_seed_with_another_secret_and_an_agent_on_the_same_port
     let settings = settings.replace(their_data.to_str().unwrap(), own_data.to_str().unwrap());
     fs::write(cluster.node(1).config_file(), settings).unwrap();
     wait_for_fact(&cluster, 1, "agent", "failure", "cluster another-cluster").await;
-    let (_, report) = doctor(&cluster, 1).await;
+    let (_, report) = doctor_with_ports(&cluster, 1).await;
     for name in ["peer port (UDP)", "API port", "proxy port"] {
         assert_eq!(check(&report, name)["verdict"], "failure", "{report:#}");
     }
