@@ -91,8 +91,9 @@ impl Mirror {
         };
         let runs_on_all = agent.loaded.config.run_on == basic_agent_config::RunOn::All;
         let restarts = |node: &&String| differs(node) && (runs_on_all || **node == proposal.writer);
-        if proposal.differences.keys().any(differs) {
+        if proposal.widens || proposal.differences.keys().any(differs) {
             let mut lines = vec!["replace the changed files, write the missing ones, and delete the added ones; each host saves its own in /var/lib/basic-agent/mirror/saved".to_owned()];
+            lines.extend(proposal.widens.then(|| "from now on, give all hosts the writer's packages and logins; each keeps its own logins, and the files that only it has outside the app's trees".to_owned()));
             let restarted = proposal.differences.keys().filter(restarts);
             lines.extend(restarted.map(|node| format!("restart the app on {node}")));
             confirm(&lines, self.yes, output)?;
@@ -115,6 +116,7 @@ fn describe(proposal: &Proposal) -> String {
             head.id(),
             basic_agent_types::rfc3339_of_ms(head.time)
         ),
+        None if proposal.is_whole => "The mirror has this whole server: its files, its packages, and its accounts with their passwords and keys. The app's trees are:".to_owned(),
         None => "The mirror has these paths of this host:".to_owned(),
     }];
     lines.extend(

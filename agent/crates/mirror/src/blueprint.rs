@@ -12,6 +12,7 @@ use crate::comparison::Description;
 use crate::error::{Error, Result, about};
 use crate::programs::{Programs, UNIT_DIRECTORY};
 use crate::snapshot::{self, Blob, Index, Scope, Store};
+use crate::system::shadow::records;
 
 const PACKAGE_SOURCES: [&str; 5] = [
     "/etc/apt/sources.list.d/*",
@@ -243,11 +244,6 @@ fn accounts(
         })
         .collect();
     (found, groups)
-}
-
-fn records<const FIELDS: usize>(text: &str) -> impl Iterator<Item = [&str; FIELDS]> {
-    text.lines()
-        .filter_map(|line| Vec::from_iter(line.split(':')).try_into().ok())
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use basic_os::program::{Failure, Program};
+use bytesize::ByteSize;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -25,6 +26,28 @@ pub enum Error {
     Unwatched(io::Error),
     #[error("the disk of {} would become too full; free up space there, or add large directories to [app] dismiss", .0.display())]
     NoSpace(PathBuf),
+    #[error(
+        "the server's files need {needed} on this host, and its disk can spare {spare}. The largest directories are {largest}. Enlarge the disk, or add what no other host needs to [app] dismiss"
+    )]
+    TooLarge {
+        needed: ByteSize,
+        spare: ByteSize,
+        largest: String,
+    },
+    #[error(
+        "apt cannot provide these packages: {}{}. Install them on this host yourself, or add \"package:NAME\" to [app] dismiss",
+        .names.join(", "),
+        .outdated_lists.as_ref().map_or_else(String::new, |error| format!(". Before that, {error}"))
+    )]
+    NoPackages {
+        names: Vec<String>,
+        /// Why the package lists could not be updated.
+        outdated_lists: Option<Box<Self>>,
+    },
+    #[error(
+        "the writer's packages do not fit this host's: {0}. Resolve that with apt on this host, or add \"package:NAME\" to [app] dismiss"
+    )]
+    PackagesConflict(String),
     #[error("cannot use the Compose project or its engine: {0}")]
     Engine(io::Error),
     #[error("the image {0} has changed while it was copied, or the engine has not loaded it")]
@@ -51,6 +74,8 @@ pub enum Error {
     Deployments(io::Error),
     #[error("a deployment or a restart is in progress")]
     Deploying,
+    #[error("dpkg is changing the packages")]
+    Installing,
     #[error("the site does not work now")]
     SiteFails,
     #[error("the writer has moved meanwhile; repeat the command")]

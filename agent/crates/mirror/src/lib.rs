@@ -10,10 +10,12 @@
 //!
 //! Equal hosts:
 //! - `comparison`: describes each host's system and settings, and reports how they differ. Every cluster has it.
-//! - `snapshot`: captures the app's trees and settings, stores them, and applies them to a host. It knows no cluster.
+//! - `snapshot`: captures the server's files, stores them, and applies them to a host. It knows no cluster.
+//! - `hosts_own`: lists what belongs to a host, and is therefore in no snapshot.
+//! - `system`: the packages and the accounts of a snapshot.
 //! - `node`: the mirror, which sends the writer's snapshots to the standbys. A cluster must ask for it.
 //! - `validation`: has programs check their own settings.
-//! - `blueprint`: adds the packages and the accounts to a snapshot, for a host that has nothing yet.
+//! - `blueprint`: adds to a snapshot what only a host that has nothing yet needs.
 //! - `archive`: keeps blueprints with the backups, and `standby_site` installs them from there.
 //! - `exchange`, `error`: one value of each node that all nodes know, and what can fail.
 //!
@@ -26,12 +28,14 @@ pub mod comparison;
 pub mod coverage;
 mod error;
 mod exchange;
+mod hosts_own;
 pub mod inspect;
 pub mod inventory;
 pub mod node;
 mod programs;
 pub mod snapshot;
 pub mod standby_site;
+pub mod system;
 pub mod update;
 pub mod validation;
 

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use basic_agent_cluster::backups::archive::{Archive, Follow};
 use basic_agent_cluster::console::Console;
 use basic_agent_config::Config;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::blueprint::Blueprint;
 use crate::comparison::Description;
@@ -82,6 +82,15 @@ impl Installer {
                     );
                 }
                 let data = snapshot::data_paths(&settings);
+                if !snapshot::package_work(&store, index)?.is_empty() {
+                    let protected = protected.clone();
+                    // The comparison reports what the host lacks, and the files are of use without it.
+                    if let Err(error) =
+                        helper::ask(&store, &helper::Request::Packages { index, protected })
+                    {
+                        warn!(%error, "cannot install the other site's packages");
+                    }
+                }
                 helper::ask(
                     &store,
                     &helper::Request::Install {

@@ -11,6 +11,17 @@ const VOLATILE_TREES: [&str; 4] = ["/dev", "/proc", "/run", "/sys"];
 const REMOTE_KINDS: [&str; 8] = [
     "9p", "autofs", "ceph", "cifs", "fuse.", "lustre", "nfs", "smb",
 ];
+/// Their files are in memory, or are a view of other files.
+const DISKLESS_KINDS: [&str; 6] = [
+    "efivarfs",
+    "nsfs",
+    "overlay",
+    "ramfs",
+    "rpc_pipefs",
+    "tmpfs",
+];
+/// These hold the system, whatever their kind.
+const SYSTEM_POINTS: [&str; 4] = ["/", "/etc", "/usr", "/var"];
 
 /// The mounts of this host.
 #[derive(Debug, Default)]
@@ -21,6 +32,8 @@ pub struct Mounts {
     pub writable: Vec<PathBuf>,
     /// Those of network file systems. Even a look at such a directory waits for its server.
     pub remote: Vec<PathBuf>,
+    /// Those that are read-only or on no disk, except the system's own directories.
+    pub diskless: Vec<PathBuf>,
 }
 
 impl Mounts {
@@ -48,6 +61,11 @@ impl Mounts {
             .map(|(_, mount)| mount)
             .filter(|mount| is_remote(mount));
         let remote = remote.map(|mount| mount.mount_point.clone()).collect();
+        let diskless = visible
+            .clone()
+            .map(|(_, mount)| mount)
+            .filter(|mount| is_diskless(mount));
+        let diskless = diskless.map(|mount| mount.mount_point.clone()).collect();
         let mut usable = Vec::from_iter(
             visible
                 .map(|(_, mount)| mount)
@@ -66,6 +84,7 @@ impl Mounts {
         Self {
             writable: kept.iter().map(|mount| mount.mount_point.clone()).collect(),
             remote,
+            diskless,
             points: all.iter().map(|mount| mount.mount_point.clone()).collect(),
         }
     }
@@ -92,6 +111,13 @@ fn is_usable(mount: &MountInfo) -> bool {
             .iter()
             .any(|tree| mount.mount_point.starts_with(tree))
         && !is_remote(mount)
+}
+
+fn is_diskless(mount: &MountInfo) -> bool {
+    (!mount.mount_options.contains_key("rw") || DISKLESS_KINDS.contains(&mount.fs_type.as_str()))
+        && !SYSTEM_POINTS
+            .iter()
+            .any(|point| mount.mount_point == Path::new(point))
 }
 
 fn is_remote(mount: &MountInfo) -> bool {

@@ -288,6 +288,14 @@ impl Process {
         observe(format_args!("writable {}", link.display()), look).unwrap_or(false)
     }
 
+    /// Whether the descriptor was opened with `O_APPEND`.
+    pub fn appends_to(&self, descriptor: &Descriptor) -> bool {
+        let details = self.read(&format!("fdinfo/{}", descriptor.number));
+        let octal = details.lines().find_map(|line| line.strip_prefix("flags:"));
+        let flags = octal.and_then(|octal| u32::from_str_radix(octal.trim(), 8).ok());
+        flags.is_some_and(|flags| flags & rustix::fs::OFlags::APPEND.bits() != 0)
+    }
+
     /// The device and inode of each file that it has open for writing.
     pub fn written_files(&self) -> Vec<(u64, u64)> {
         let descriptors = self.descriptors().unwrap_or_default().into_iter();

@@ -16,9 +16,8 @@ use serde::{Deserialize, Serialize};
 use super::packages::{self, Package};
 use crate::error::{Error, Result, about};
 use crate::programs::{self, Programs};
+use crate::system::dpkg::{APT_STATES, STATUS as DPKG_STATUS};
 
-const DPKG_STATUS: &str = "/var/lib/dpkg/status";
-const APT_STATES: &str = "/var/lib/apt/extended_states";
 const LOCALTIME: &str = "/etc/localtime";
 const LOCALES: &str = "/usr/lib/locale/locale-archive";
 /// The directories that say which modules an interpreter or a web server loads.

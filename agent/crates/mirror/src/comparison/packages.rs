@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use wildmatch::WildMatch;
 
+use crate::system::dpkg::{Stanza, automatic, stanzas};
+
 /// The sections of the kernel, the network, the disks, the firewall, and people's tools.
 const HOST_SECTIONS: &[&str] = &[
     "admin",
@@ -90,25 +92,10 @@ pub enum Role {
     Other,
 }
 
-/// One entry of a control file.
-#[derive(Clone, Copy)]
-struct Stanza<'a>(&'a str);
-
 /// Reads dpkg's `status` and apt's `extended_states`.
 pub(super) fn parse(status: &str, extended_states: &str) -> BTreeMap<String, Package> {
-    let automatic = BTreeSet::from_iter(
-        stanzas(extended_states)
-            .filter(|stanza| stanza.field("Auto-Installed") == "1")
-            .map(Stanza::name),
-    );
-    // A package that is being upgraded passes through other states than `installed`.
-    let is_installed = |stanza: &Stanza<'_>| {
-        !matches!(
-            stanza.field("Status").rsplit(' ').next(),
-            Some("" | "not-installed" | "config-files")
-        )
-    };
-    let installed = Vec::from_iter(stanzas(status).filter(is_installed));
+    let automatic = automatic(extended_states);
+    let installed = Vec::from_iter(stanzas(status).filter(|stanza| stanza.is_installed()));
     let host_patterns = Vec::from_iter(HOST_PACKAGES.iter().copied().map(WildMatch::new));
     let usable = Vec::from_iter(
         installed
@@ -185,37 +172,7 @@ pub fn series(version: &str) -> String {
     Vec::from_iter(numbers.split('.').take(count)).join(".")
 }
 
-fn stanzas(text: &str) -> impl Iterator<Item = Stanza<'_>> {
-    text.split("\n\n").map(Stanza)
-}
-
-impl<'a> Stanza<'a> {
-    /// A missing field is empty.
-    fn field(self, name: &str) -> &'a str {
-        self.0
-            .lines()
-            .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
-            .unwrap_or("")
-    }
-
-    fn name(self) -> &'a str {
-        self.field("Package")
-    }
-
-    /// Ubuntu puts its component before the section, as in `universe/php`.
-    fn section(self) -> &'a str {
-        let section = self.field("Section");
-        section.rsplit_once('/').map_or(section, |(_, last)| last)
-    }
-
-    /// The names in a field such as `a (>= 1) | b:any, c`.
-    fn relations(self, field: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-        self.field(field)
-            .split([',', '|'])
-            .filter_map(|relation| relation.trim().split([' ', ':']).next())
-            .filter(|name| !name.is_empty())
-    }
-
+impl Stanza<'_> {
     fn is_hosts(self, patterns: &[WildMatch]) -> bool {
         let name = self.name();
         // Other vendors than the distribution give their packages any priority.

@@ -49,6 +49,7 @@ impl Watch {
             | WatchFlags::MOVE
             | WatchFlags::MODIFY
             | WatchFlags::ATTRIB
+            | WatchFlags::CLOSE_WRITE
             | WatchFlags::ONLYDIR;
         let mut directories = self.directories.lock();
         match inotify::add_watch(inotify, directory, flags) {
@@ -68,8 +69,8 @@ impl Watch {
         failure.map_or(Ok(()), |error| Err(Error::Unwatched(error.into())))
     }
 
-    /// Waits for a change of a path that matters. It is safe to cancel.
-    pub(crate) async fn changed(&self, matters: impl Fn(&Path) -> bool) {
+    /// Waits for an event that matters. `matters` gets its path, and whether it is only the closing of a file. It is safe to cancel.
+    pub(crate) async fn changed(&self, matters: impl Fn(&Path, bool) -> bool) {
         while let Ok(inotify) = &self.inotify
             && let Ok(mut ready) = inotify.readable().await
         {
@@ -82,7 +83,7 @@ impl Watch {
         std::future::pending::<()>().await;
     }
 
-    fn drain(&self, inotify: &AsyncFd<OwnedFd>, matters: &impl Fn(&Path) -> bool) -> bool {
+    fn drain(&self, inotify: &AsyncFd<OwnedFd>, matters: &impl Fn(&Path, bool) -> bool) -> bool {
         let mut buffer = [MaybeUninit::uninit(); 8192];
         let mut events = inotify::Reader::new(inotify, &mut buffer);
         let mut directories = self.directories.lock();
@@ -95,7 +96,8 @@ impl Watch {
             has_changed = has_changed
                 || event.events().contains(ReadFlags::QUEUE_OVERFLOW)
                 || named.is_some_and(|(directory, name)| {
-                    matters(&directory.join(OsStr::from_bytes(name.to_bytes())))
+                    let path = directory.join(OsStr::from_bytes(name.to_bytes()));
+                    matters(&path, event.events().contains(ReadFlags::CLOSE_WRITE))
                 });
         }
         has_changed

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use super::report::{self, Role};
 use super::{Mirror, Source, helper, requests, transfer};
 use crate::error::{Error, Result};
-use crate::snapshot::{self, Blob, Head, Index, Listing};
+use crate::snapshot::{self, Blob, Head, Index, Listing, Retained};
 
 /// Visitors wait while a new writer asks for the last changes, and the previous writer may be lost.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -94,6 +94,15 @@ impl Mirror {
         }
         if !self.has(head) {
             self.fetch(&head.node, head.index).await?;
+        }
+        // The packages' scripts write files too, and the snapshot has the last word on those.
+        if self.follow_packages(head.index).await? && self.has(head) {
+            let _turn = self.turn.lock().await;
+            if self.role() != Role::Writer && self.has(head) {
+                self.install(head.clone()).await?;
+            }
+        }
+        if !self.has(head) {
             let is_ordered = self
                 .own
                 .borrow()
@@ -228,9 +237,13 @@ impl Mirror {
     pub(super) async fn differences(self: &Arc<Self>, index: Blob) -> Result<Listing> {
         self.locked(move |this| {
             let mut target = Index::read(&this.store, index)?;
-            target.exclude(&snapshot::protected(&this.settings()));
-            let local = this.scan(target.scope.clone())?.index;
-            target.exclude(&local.scope.excluded);
+            let protected = snapshot::protected(&this.settings());
+            let retained = Retained::beside(&this.store, &target)?;
+            let scope = target.scope.clone();
+            let scan = this.watching(&scope, |watch| {
+                snapshot::scan_beside(&this.store, &mut target, &protected, &retained, watch)
+            });
+            let local = scan?.index;
             let mut listing = snapshot::differences(&local, &target);
             if let Some(images) = &target.scope.images {
                 for name in images.differing()? {

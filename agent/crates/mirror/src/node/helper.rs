@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result, about, run};
 use crate::programs::UNIT_DIRECTORY;
-use crate::snapshot::{self, Head, Index, Scope, Store};
+use crate::snapshot::{self, Blob, Head, Scope, Store};
+use crate::system::apt::{self, Others};
 use crate::validation;
 
 /// `pam_motd` shows it at each login.
@@ -26,6 +27,8 @@ const PROPERTIES: [&str; 4] = [
     "NoNewPrivileges=yes",
     "TimeoutStartSec=1h",
 ];
+/// A package's script may set up or migrate its database through these, which lead to the writer's. It has done that there.
+const SERVER_SOCKETS: [&str; 2] = ["/run/mysqld", "/run/postgresql"];
 /// The settings of programs that may run on a standby, each with its units.
 const RELOADED: [(&str, &str); 4] = [
     ("/etc/php", "php*-fpm.service"),
@@ -40,6 +43,10 @@ pub(crate) enum Request {
         head: Head,
         protected: BTreeSet<PathBuf>,
         data: Vec<PathBuf>,
+    },
+    Packages {
+        index: Blob,
+        protected: BTreeSet<PathBuf>,
     },
     /// Says at each login which node is the writer, or stops that.
     Notice { writer: Option<String> },
@@ -90,6 +97,12 @@ pub(crate) fn ask(store: &Store, request: &Request) -> Result<()> {
     let mut unit = Program::new("systemd-run");
     unit.args(["--quiet", "--collect", "--service-type=oneshot"])
         .args(PROPERTIES.map(|property| format!("--property={property}")));
+    if matches!(request, Request::Packages { .. }) {
+        let present = SERVER_SOCKETS
+            .iter()
+            .filter(|path| Path::new(path).is_dir());
+        unit.args(present.map(|path| format!("--property=TemporaryFileSystem={path}")));
+    }
     unit.arg(format!(
         "--unit=basic-agent-mirror-{:08x}",
         rand::random::<u32>()
@@ -112,15 +125,17 @@ fn perform(request: Request) -> Result<()> {
             data,
         } => {
             let store = Store::of_host();
-            if let Some(root) = Index::scope_of(&store, head.index)?.forbidden() {
-                return Err(Error::Forbidden(root.clone()));
-            }
             let outcome = snapshot::install(&store, &head, &protected, &data, &activate);
             if outcome.is_err() {
                 // systemd may have read units that were taken back since. The first error says more.
                 let _ = reload_units();
             }
             outcome
+        }
+        Request::Packages { index, protected } => {
+            let store = Store::of_host();
+            snapshot::install_packages(&store, index, &protected, Others::AreInstalled, None)
+                .and(apt::allow_services())
         }
         Request::Notice {
             writer: Some(writer),
@@ -150,8 +165,12 @@ fn activate(scope: &Scope, changed: &[&Path]) -> Result<()> {
     let has_changed_target = entries(Path::new(UNIT_DIRECTORY))
         .iter()
         .any(|unit| unit.canonicalize().is_ok_and(|real| has_changed(&real)));
-    if has_changed(UNIT_DIRECTORY.as_ref()) || has_changed_target {
+    let has_changed_any = |trees: &[&str]| trees.iter().any(|tree| has_changed(tree.as_ref()));
+    if has_changed_any(&[UNIT_DIRECTORY, "/usr/lib/systemd/system"]) || has_changed_target {
         reload_units()?;
+    }
+    if has_changed_any(&["/etc/ld.so.conf.d", "/etc/tmpfiles.d", "/opt", "/usr"]) {
+        refresh_derived_files()?;
     }
     let mut units = Vec::from_iter(
         RELOADED
@@ -177,6 +196,15 @@ fn activate(scope: &Scope, changed: &[&Path]) -> Result<()> {
         run(systemctl(&["--no-block", "try-reload-or-restart", "--"]).args(units))?;
     }
     Ok(())
+}
+
+/// Updates what a host derives from its files at boot: the linker's cache, and the directories in `/run`.
+pub fn refresh_derived_files() -> Result<()> {
+    // The snapshot has the libraries' links.
+    run(Program::new("ldconfig").arg("-X"))?;
+    // Status 65 only says that some lines were ignored, as at every boot.
+    let script = "systemd-tmpfiles --create --prefix=/run || [ $? = 65 ]";
+    run(Program::new("sh").args(["-c", script])).map(drop)
 }
 
 fn reload_units() -> Result<()> {

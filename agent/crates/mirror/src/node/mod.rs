@@ -1,14 +1,16 @@
 //! The mirror on one node.
 //!
-//! Only the node that runs the app makes snapshots (`publish`). It names the newest in its `report`, and each standby
-//! fetches that (`transfer`) and has its `helper` install it (`follow`). `requests` has what operators and other nodes ask for.
+//! Only the node that runs the app makes snapshots (`capture`, `publish`). It names the newest in its `report`, and each standby
+//! fetches that (`transfer`) and has its `helper` install it (`follow`), after its `packages`. `requests` has what operators and other nodes ask for.
 //! `withheld` has the one case in which a snapshot travels while the site fails.
 
 mod backups;
+mod capture;
 #[cfg_attr(not(target_os = "linux"), path = "unwatched.rs")]
 mod changes;
 mod follow;
 pub mod helper;
+mod packages;
 mod placement;
 mod publish;
 mod report;
@@ -16,8 +18,9 @@ mod requests;
 mod transfer;
 mod withheld;
 
+use std::collections::BTreeSet;
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,7 +44,8 @@ pub use self::transfer::Source;
 use crate::error::{Error, Result};
 use crate::exchange::Exchange;
 use crate::programs::UNIT_DIRECTORY;
-use crate::snapshot::{Head, Scope, State, Store, is_output};
+use crate::snapshot::{Head, Scan, Scope, State, Store, is_output};
+use crate::system;
 use crate::{Parts, RETRY_INTERVAL, SAFETY_INTERVAL, WAIT_INTERVAL, blocking};
 
 const REPORTS: &str = "mirror.reports.1";
@@ -61,6 +65,9 @@ pub struct Mirror {
     reports: Exchange<Report>,
     /// The scope of the last scan, whose directories are watched.
     scope: Mutex<Arc<Scope>>,
+    /// The files that the last scan has left out, because a program was writing them.
+    in_use: Mutex<BTreeSet<PathBuf>>,
+    package_attempt: Mutex<Option<packages::Attempt>>,
     /// It exists from the first scan on.
     watch: tokio::sync::SetOnce<Watch>,
     /// Counts the changes of files.
@@ -79,8 +86,13 @@ impl Mirror {
             compose: Compose::of(&parts.settings()),
             parts,
             store: Store::of_host(),
-            own: watch::Sender::default(),
+            own: watch::Sender::new(Report {
+                accepts_whole: true,
+                ..Report::default()
+            }),
             scope: Mutex::default(),
+            in_use: Mutex::default(),
+            package_attempt: Mutex::default(),
             watch: tokio::sync::SetOnce::new(),
             changes: watch::Sender::default(),
             turn: tokio::sync::Mutex::default(),
@@ -128,8 +140,13 @@ impl Mirror {
             debug!(role = ?situation.0, ?outcome, "the mirror has done a round");
             let (delay, failure) =
                 match outcome.and_then(|()| self.watch.get().map_or(Ok(()), Watch::check)) {
+                    Ok(()) if self.own.borrow().package_failure.is_some() => {
+                        (packages::ATTEMPT_INTERVAL, None)
+                    }
                     Ok(()) => (SAFETY_INTERVAL, None),
-                    Err(Error::Deploying | Error::SiteFails) => (WAIT_INTERVAL, None),
+                    Err(Error::Deploying | Error::Installing | Error::SiteFails) => {
+                        (WAIT_INTERVAL, None)
+                    }
                     Err(error) => {
                         warn!(%error, "the mirror fails");
                         (
@@ -168,12 +185,17 @@ impl Mirror {
 
     async fn keep_watching(&self) {
         let watch = self.watch.wait().await;
-        let matters = |path: &Path| {
-            if path.file_name().is_some_and(is_output) && !path.is_dir() {
+        let matters = |path: &Path, is_closing: bool| {
+            if is_closing {
+                return self.in_use.lock().contains(path);
+            } else if path.file_name().is_some_and(is_output) && !path.is_dir() {
                 return false;
             }
             let scope = self.scope.lock();
-            scope.contains(path) || scope.leads_through(path) || path.starts_with(UNIT_DIRECTORY)
+            scope.contains(path)
+                || scope.leads_through(path)
+                || path.starts_with(UNIT_DIRECTORY)
+                || scope.is_whole() && system::is_source(path)
         };
         loop {
             watch.changed(matters).await;
@@ -248,6 +270,11 @@ impl Mirror {
         let mut own = self.own.subscribe();
         let mut peers = self.reports.changes();
         loop {
+            let can_widen = self.may_be_whole();
+            self.update(|own| {
+                own.can_widen =
+                    can_widen && own.head.as_ref().is_some_and(|head| head.trees.is_none());
+            });
             self.reports
                 .set(self.is_on().then(|| own.borrow_and_update().clone()));
             self.parts.conditions.report(
@@ -350,15 +377,29 @@ impl Mirror {
         .await
     }
 
-    /// Scans a scope, and watches it from now on. It blocks.
-    fn scan(&self, scope: Scope) -> Result<crate::snapshot::Scan> {
-        if !self.watch.initialized() {
+    /// Runs a scan of a scope, and watches that from now on unless it is transient. It blocks.
+    fn watching(
+        &self,
+        scope: &Scope,
+        scan: impl FnOnce(&dyn Fn(&Path)) -> Result<Scan>,
+    ) -> Result<Scan> {
+        if scope.is_transient {
+            return scan(&|_| {});
+        } else if !self.watch.initialized() {
             let _ = self.watch.set(Watch::new());
         }
         let watch = self.watch.get().expect("it was set above");
         watch.add(UNIT_DIRECTORY.as_ref());
-        *self.scope.lock() = Arc::new(scope.clone());
-        crate::snapshot::scan(&self.store, scope, &|directory| watch.add(directory))
+        // The last scan's exclusions stay in force meanwhile, or a busy log would cause the next scan during each one.
+        let mut watched = scope.clone();
+        watched
+            .excluded
+            .extend(self.scope.lock().excluded.iter().cloned());
+        *self.scope.lock() = Arc::new(watched);
+        let scan = scan(&|directory| watch.add(directory))?;
+        *self.scope.lock() = Arc::new(scan.index.scope.clone());
+        self.in_use.lock().clone_from(&scan.surroundings.in_use);
+        Ok(scan)
     }
 
     async fn ask_helper(&self, request: helper::Request) -> Result<()> {

@@ -8,9 +8,10 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::Mirror;
+use super::capture::Extent;
 use super::report::Role;
 use crate::error::{Error, Result};
-use crate::snapshot::{Blob, Head, Index, Scope, State};
+use crate::snapshot::{Blob, Head, Index, Retained, State};
 
 /// How long the health checks get to notice that a change has broken the site.
 pub(super) const OBSERVATION: Duration = Duration::from_secs(8);
@@ -40,7 +41,8 @@ pub(super) enum Proof {
 impl Mirror {
     pub(super) async fn publish_observed(self: &Arc<Self>) -> Result<()> {
         self.require_working_site()?;
-        let capture = self.capture().await?;
+        self.complete_packages().await?;
+        let capture = self.capture(Extent::AsBefore).await?;
         let current = capture.state.current();
         if current.is_some_and(|head| head.index != capture.index) || self.parts.files.has_edits() {
             tokio::select! {
@@ -61,11 +63,17 @@ impl Mirror {
         let _turn = self.turn.lock().await;
         let publishing = async {
             self.require_working_site()?;
-            self.publish(self.capture().await?, Proof::Required).await
+            self.publish(self.capture(Extent::AsBefore).await?, Proof::Required)
+                .await
         };
         match publishing.await {
             Ok(()) => Ok(self.own.borrow().head.clone()),
-            Err(error @ (Error::SiteFails | Error::Deploying | Error::NoSnapshot)) => {
+            Err(
+                error @ (Error::SiteFails
+                | Error::Deploying
+                | Error::Installing
+                | Error::NoSnapshot),
+            ) => {
                 if self.own.borrow().is_outstanding {
                     warn!(%error, "the last changes of the code and the settings stay on this host");
                 }
@@ -116,39 +124,14 @@ impl Mirror {
         outcome().unwrap_or_else(|| Err(behind("it is still being copied")))
     }
 
-    pub(super) async fn capture(self: &Arc<Self>) -> Result<Capture> {
+    pub(super) async fn capture(self: &Arc<Self>, extent: Extent) -> Result<Capture> {
         let deployment = self.deployment()?;
-        self.locked(|this| {
+        self.locked(move |this| {
             let changes = *this.changes.borrow();
             let state = this.store.state()?;
-            let settings = this.settings();
-            let lost = this
-                .store
-                .missing(state.history.iter().map(|head| head.index))?;
-            let previous = state
-                .history
-                .iter()
-                .find(|head| !lost.contains(&head.index))
-                .map(|head| Index::scope_of(&this.store, head.index))
-                .transpose()?;
-            let (scope, mut omitted) = Scope::find(
-                &this.store,
-                &settings,
-                this.compose.as_ref(),
-                previous.as_ref(),
-            )?;
-            let scan = this.scan(scope)?;
-            omitted.extend(scan.omitted);
-            omitted.dedup();
-            omitted.retain(|_| {
-                !settings
-                    .dismiss
-                    .iter()
-                    .any(|entry| entry == "mirror-omissions")
-            });
-            this.update(|own| own.omitted = omitted);
+            let index = this.read_host(&state, extent)?.store(&this.store)?;
             Ok(Capture {
-                index: scan.index.store(&this.store)?,
+                index,
                 state,
                 deployment,
                 changes,
@@ -181,7 +164,8 @@ impl Mirror {
                 || head.node != self.node()
                 || head.deployment != capture.deployment
         }) {
-            self.record(self.next_head(&state, capture.index)?).await?;
+            self.record(self.next_head(&state, capture.index).await?)
+                .await?;
         }
         // Where the app runs on all nodes, a new version would restart it there, and only an operator may order that.
         if !self.runs_on_all() {
@@ -191,21 +175,33 @@ impl Mirror {
         Ok(())
     }
 
-    pub(super) fn next_head(&self, state: &State, index: Blob) -> Result<Head> {
-        Ok(Head::after(
+    pub(super) async fn next_head(self: &Arc<Self>, state: &State, index: Blob) -> Result<Head> {
+        let trees = self.locked(move |this| {
+            let index = Index::read(&this.store, index)?;
+            Ok(index.scope.is_whole().then(|| index.digest_of_trees()))
+        });
+        let trees = trees.await?;
+        let mut head = Head::after(
             state.current(),
             index,
             self.node(),
             basic_agent_types::millis(SystemTime::now()),
             self.deployment()?,
-        ))
+        );
+        head.trees = trees;
+        Ok(head)
     }
 
     /// Publishes a snapshot of the files that this host has already.
     pub(super) async fn record(self: &Arc<Self>, head: Head) -> Result<()> {
         info!(snapshot = head.id(), "publishing a snapshot of the mirror");
-        self.locked(|this| this.store.advance(this.store.state()?, head))
-            .await?;
+        self.locked(|this| {
+            if head.trees.is_some() {
+                Retained::of_writer(&this.store)?.write(&this.store)?;
+            }
+            this.store.advance(this.store.state()?, head)
+        })
+        .await?;
         self.state().await.map(drop)
     }
 

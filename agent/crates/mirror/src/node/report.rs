@@ -39,6 +39,12 @@ pub(super) struct Report {
     /// The app runs here, so the writer's newer snapshot waits for an operator.
     pub(super) awaits_rollout: bool,
     pub(super) relay_failure: Option<String>,
+    /// Why it lacks some of the snapshot's packages.
+    pub(super) package_failure: Option<String>,
+    /// Its agent can install a snapshot of the whole server. That of 0.2.0 cannot.
+    pub(super) accepts_whole: bool,
+    /// Its snapshots have only the app's trees, although an operator could extend them to the whole server.
+    pub(super) can_widen: bool,
     /// Why it cannot store `head` with the backups.
     pub(super) backup_failure: Option<String>,
 }
@@ -124,6 +130,9 @@ pub(super) fn condition(reports: &Reports, node: &str) -> Option<NodeCondition> 
 
 impl Report {
     fn shortcoming(&self) -> Option<String> {
+        if self.package_failure.is_some() {
+            return Some("it lacks some of the writer's packages".to_owned());
+        }
         match (&self.failure, self.own_changes.named.first()) {
             (Some(failure), _) => Some(format!("its mirror fails: {}", failure.cause)),
             (_, Some(first)) => Some(format!(
@@ -144,6 +153,22 @@ impl Report {
                     .subject("mirror")
                     .cause(&failure.cause)
                     .next("correct that; the agent tries again every minute"),
+            );
+        }
+        if let Some(cause) = &self.package_failure {
+            findings.push(
+                Finding::warning(Kind::MirrorFailed, format!("{node} lacks some of the server's packages, so the site may not work the same there"))
+                    .subject("packages")
+                    .cause(cause)
+                    .next("correct that; the agent tries again every five minutes"),
+            );
+        }
+        if self.can_widen && self.role == Role::Writer {
+            findings.push(
+                Finding::warning(Kind::MirrorIncomplete, "the mirror copies only the app's trees, so other files, packages and accounts would be lost with the writer")
+                    .subject("extent")
+                    .cause("its snapshots have never had the whole server, and only you know which host's files are right")
+                    .next(format!("run `sudo basic-agent mirror` on that host, normally {node}")),
             );
         }
         if let Some(cause) = &self.relay_failure {

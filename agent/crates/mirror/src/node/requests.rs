@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use super::capture::Extent;
 use super::report::Role;
 use super::{Mirror, Source};
 use crate::blueprint::Blueprint;
@@ -61,7 +62,14 @@ pub struct Proposal {
     pub earlier: Option<Head>,
     /// The rollback leads to the current snapshot, so it takes back only changes that were never published.
     pub is_current: bool,
+    /// The app's trees.
     pub roots: Vec<PathBuf>,
+    /// The files are those of the whole server, with its packages and its accounts.
+    #[serde(default)]
+    pub is_whole: bool,
+    /// The cluster's snapshots have had only the app's trees so far.
+    #[serde(default)]
+    pub widens: bool,
     /// How each node's files differ from them, or why that is unknown.
     pub differences: BTreeMap<String, Result<Listing, String>>,
 }
@@ -193,7 +201,7 @@ impl Mirror {
             self.flush(Some(self.node())).await?;
         }
         let base = self.situation().1.map(|head| head.index);
-        let index = self.capture().await?.index;
+        let index = self.capture(Extent::Widest).await?.index;
         let proposal = self.proposal(index, None).await?;
         Ok(Proposal { base, ..proposal })
     }
@@ -201,7 +209,7 @@ impl Mirror {
     async fn propose_earlier(self: Arc<Self>, id: Option<String>) -> Result<Proposal> {
         let writer = self.await_writer().await?;
         let history = self.state().await?.history;
-        let current = history.first().map(|head| head.index);
+        let current = history.first().cloned();
         let earlier = match id {
             Some(id) => history.into_iter().find(|head| head.id() == id),
             None if writer != self.node() => {
@@ -215,10 +223,39 @@ impl Mirror {
         if earlier.deployment != self.deployment()? {
             return Err(Error::BeforeDeployment);
         }
+        let is_current = current
+            .as_ref()
+            .is_some_and(|head| head.has_trees_of(&earlier));
+        let trees = self.trees_of(&earlier).await?;
+        let index = match current.filter(|head| head.trees.is_some()) {
+            Some(current) => {
+                let combining = self.locked(move |this| {
+                    let server = Index::read(&this.store, current.index)?;
+                    server
+                        .with_trees_of(Index::read(&this.store, trees)?)
+                        .store(&this.store)
+                });
+                combining.await?
+            }
+            None if earlier.trees.is_some() => trees,
+            None => earlier.index,
+        };
         Ok(Proposal {
-            is_current: current == Some(earlier.index),
-            ..self.proposal(earlier.index, Some(earlier)).await?
+            index,
+            is_current,
+            ..self.proposal(trees, Some(earlier)).await?
         })
+    }
+
+    /// An index of the part of a snapshot that a rollback brings back.
+    async fn trees_of(self: &Arc<Self>, head: &Head) -> Result<Blob> {
+        let index = head.index;
+        self.locked(move |this| {
+            Index::read(&this.store, index)?
+                .into_trees()
+                .store(&this.store)
+        })
+        .await
     }
 
     async fn first_different(self: &Arc<Self>, history: Vec<Head>) -> Result<Option<Head>> {
@@ -227,11 +264,11 @@ impl Mirror {
         let author = history.first().map(|head| &head.node);
         let has_unpublished = !self.runs_on_all()
             && self.reports.all().iter().any(|(node, report)| {
-                report.own_changes.count > 0 && author != Some(node)
+                report.own_changes.count > report.own_changes.elsewhere && author != Some(node)
                     || report.role == Role::FormerWriter && report.is_outstanding
             });
         for head in Head::without_rejected(&history) {
-            if has_unpublished || self.differences(head.index).await?.count > 0 {
+            if has_unpublished || self.differences(self.trees_of(&head).await?).await?.count > 0 {
                 return Ok(Some(head));
             }
         }
@@ -262,6 +299,13 @@ impl Mirror {
                 );
             }
         }
+        let is_whole = scope.is_whole();
+        let was_narrow = self
+            .own
+            .borrow()
+            .head
+            .as_ref()
+            .is_none_or(|head| head.trees.is_none());
         let roots = scope
             .roots
             .into_iter()
@@ -275,6 +319,8 @@ impl Mirror {
             earlier,
             is_current: false,
             roots,
+            is_whole,
+            widens: is_whole && was_narrow,
             differences,
         })
     }
@@ -309,8 +355,11 @@ impl Mirror {
         if !is_stored || has_moved {
             return Err(Error::ProposalOutdated);
         }
-        let mut head = self.next_head(&state, index)?;
+        let mut head = self.next_head(&state, index).await?;
         head.equalized = head.time;
+        if proposal.is_whole {
+            head.wholly_equalized = Some(head.time);
+        }
         if proposal.node == self.node() && proposal.earlier.is_none() {
             self.record(head.clone()).await?;
         } else {

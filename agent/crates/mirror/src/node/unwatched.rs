@@ -18,7 +18,7 @@ impl Watch {
         Err(Error::Unwatched(io::ErrorKind::Unsupported.into()))
     }
 
-    pub(crate) async fn changed(&self, _: impl Fn(&Path) -> bool) {
+    pub(crate) async fn changed(&self, _: impl Fn(&Path, bool) -> bool) {
         std::future::pending::<()>().await;
     }
 }

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::Mirror;
+use super::capture::Extent;
 use super::publish::{OBSERVATION, Proof};
 use super::report::{self, Role};
 use super::requests::{FLUSH_TIMEOUT, RELEASE};
@@ -85,17 +86,21 @@ impl Mirror {
         let _turn = self.turn.lock().await;
         if self.role() == Role::Standby && self.own.borrow().withheld_until.is_some() {
             // A standby's own snapshot stays the writer's, so that no later writer takes this one for the newest.
-            let capture = self.capture().await?;
+            let capture = self.capture(Extent::AsBefore).await?;
             return match capture.state.pending {
                 Some(_) => Err(Error::NoSnapshot),
-                None => self.next_head(&capture.state, capture.index).map(Some),
+                None => self
+                    .next_head(&capture.state, capture.index)
+                    .await
+                    .map(Some),
             };
         } else if self.role() != Role::FormerWriter {
             return Ok(None);
         }
         // Once the files are this host's snapshot, a restarted agent would find no changes in them.
         self.set_withheld_until(Some(deadline())).await?;
-        self.publish(self.capture().await?, Proof::Waived).await?;
+        self.publish(self.capture(Extent::AsBefore).await?, Proof::Waived)
+            .await?;
         Ok(self.own.borrow().head.clone())
     }
 

@@ -43,7 +43,18 @@ impl Entries {
         self.0.iter().map(|(_, entry)| entry)
     }
 
-    pub(super) fn retain(&mut self, mut keeps: impl FnMut(&Path) -> bool) {
-        self.0.retain(|(path, _)| keeps(path));
+    /// The paths must be new.
+    pub(super) fn extend(&mut self, entries: impl Iterator<Item = (PathBuf, Entry)>) {
+        let mut all = Unsorted(std::mem::take(&mut self.0));
+        entries.for_each(|(path, entry)| all.push(path, entry));
+        *self = all.sorted();
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&Path, &mut Entry)> {
+        self.0.iter_mut().map(|(path, entry)| (&**path, entry))
+    }
+
+    pub(super) fn retain(&mut self, mut keeps: impl FnMut(&Path, &Entry) -> bool) {
+        self.0.retain(|(path, entry)| keeps(path, entry));
     }
 }

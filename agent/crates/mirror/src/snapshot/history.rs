@@ -1,10 +1,11 @@
 //! Which snapshots a host has had, and how they derive from each other. No IO.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::Blob;
+use super::{Blob, Digest};
 
 const NEWEST_KEPT: usize = 10;
 const HOUR_MS: u64 = 3_600_000;
@@ -23,8 +24,14 @@ pub struct Head {
     lineage: BTreeMap<String, u64>,
     /// When an operator or a deployment has last made the hosts equal. Local changes from before then are replaced.
     pub(crate) equalized: u64,
+    /// The same for the rest of the server. A rollback and a deployment concern only the app's trees.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) wholly_equalized: Option<u64>,
     /// The newest deployment at that time.
     pub(crate) deployment: Option<String>,
+    /// For a snapshot of the whole server, the digest of the app's trees in it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) trees: Option<Digest>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -36,6 +43,12 @@ pub(crate) struct State {
     /// Until when the changes that this host made as the writer count as withheld, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) withheld_until: Option<u64>,
+    /// The packages of the newest snapshot that the host did not have when it got that snapshot.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) lacking_packages: BTreeSet<String>,
+    /// The paths that the installation of packages has changed since the last snapshot. Those are no changes by hand.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) touched_by_apt: BTreeSet<PathBuf>,
 }
 
 impl Head {
@@ -64,8 +77,15 @@ impl Head {
             time,
             lineage,
             equalized,
+            wholly_equalized: previous.and_then(|previous| previous.wholly_equalized),
             deployment,
+            trees: None,
         }
+    }
+
+    /// Whether both have the same files in the app's trees.
+    pub(crate) fn has_trees_of(&self, other: &Self) -> bool {
+        self.index == other.index || self.trees.is_some() && self.trees == other.trees
     }
 
     /// Whether it is `other`, or derives from it.
@@ -81,7 +101,7 @@ impl Head {
         let mut kept = Vec::new();
         while let [newest, older @ ..] = history {
             kept.push(newest.clone());
-            let repeated = older.iter().rposition(|head| head.index == newest.index);
+            let repeated = older.iter().rposition(|head| head.has_trees_of(newest));
             history = &older[repeated.map_or(0, |position| position + 1)..];
         }
         kept
@@ -104,11 +124,20 @@ impl State {
             .is_none_or(|current| current.equalized < head.equalized)
     }
 
+    pub(super) fn is_wholly_equalized_by(&self, head: &Head) -> bool {
+        self.current()
+            .is_none_or(|current| current.wholly_equalized < head.wholly_equalized)
+    }
+
     pub(crate) fn push(&mut self, head: Head) {
         self.pending = None;
+        self.touched_by_apt.clear();
         self.history.insert(0, head);
         let mut kept =
             BTreeSet::from_iter(self.history.iter().take(NEWEST_KEPT).map(|head| head.time));
+        // Changes elsewhere on the server must not displace what a rollback returns to.
+        let versions = self.history.chunk_by(Head::has_trees_of);
+        kept.extend(versions.take(NEWEST_KEPT).map(|heads| heads[0].time));
         for (period, count) in PERIODS_KEPT {
             let periods = self
                 .history

@@ -9,9 +9,11 @@ use std::sync::Arc;
 
 use super::entries::{Entries, Unsorted};
 use super::entry::{Entry, Name, Owner};
+use super::scope::is_hosts;
 use super::{Batch, Blob, Scope, Store};
 use crate::error::{Error, Result, about};
 use crate::programs::normalized;
+use crate::system::System;
 
 #[derive(Debug, Default, PartialEq)]
 pub struct Index {
@@ -20,7 +22,8 @@ pub struct Index {
 }
 
 impl Index {
-    /// Fails for an entry that is outside the scope.
+    /// Fails for an entry that is outside the scope. What belongs to a host is left out, because the release that has made
+    /// the snapshot may have had a shorter list.
     pub fn read(store: &Store, blob: Blob) -> Result<Self> {
         let (scope, lines) = Self::open(store, blob)?;
         let mut entries = Unsorted::default();
@@ -37,8 +40,11 @@ impl Index {
             }
             let belongs = path.parent() == Some(&inside) && scope.admits(&path)
                 || scope.contains(&path)
-                || entry.is_directory() && scope.leads_through(&path);
-            if !belongs
+                || entry.is_directory() && scope.leads_through(&path)
+                || scope.log_files.contains(&path);
+            if !belongs && scope.is_whole() {
+                continue;
+            } else if !belongs
                 || !path.is_absolute()
                 || path.parent().is_none()
                 || normalized(&path) != path
@@ -51,20 +57,25 @@ impl Index {
             }
             entries.push(path, entry);
         }
+        let hosts = scope.roots.iter().filter(|root| is_hosts(root));
+        let hosts = hosts.cloned().collect();
         let entries = entries.sorted();
-        Ok(Self { scope, entries })
+        let mut index = Self { scope, entries };
+        index.exclude(&hosts);
+        Ok(index)
     }
 
     pub fn scope_of(store: &Store, blob: Blob) -> Result<Scope> {
         Ok(Self::open(store, blob)?.0)
     }
 
-    /// The contents of a stored index's files and images.
+    /// The contents of a stored index's files, images and packages.
     pub fn blobs_of(store: &Store, blob: Blob) -> Result<BTreeSet<Blob>> {
         let (scope, lines) = Self::open(store, blob)?;
         lines
             .filter_map(|line| line.map(|(_, entry)| entry.blob()).transpose())
             .chain(scope.images.iter().flat_map(super::Images::blobs).map(Ok))
+            .chain(scope.system.iter().flat_map(System::blobs).map(Ok))
             .collect()
     }
 
@@ -95,7 +106,7 @@ impl Index {
         if !self.scope.excluded.is_superset(paths) {
             self.scope.excluded.extend(paths.iter().cloned());
             self.entries
-                .retain(|path| self.scope.contains(path) || self.scope.leads_through(path));
+                .retain(|path, _| self.scope.contains(path) || self.scope.leads_through(path));
         }
     }
 

@@ -15,12 +15,16 @@ use basic_os::paths;
 
 use super::entries::Entries;
 use super::entry::Entry;
+use super::local::give_orphans_to_root;
 use super::merge::{self, Change, OwnChanges};
 use super::store::CONFLICT;
 use super::write::{Accounts, write};
-use super::{Blob, Head, Index, Scope, Store, disk, scan};
+use super::{
+    Blob, Contents, Head, Index, Retained, Scope, State, Store, disk, scan_beside, scan_host,
+};
 use crate::error::{Error, Result, about};
 use crate::programs::normalized;
+use crate::system::{dpkg, shadow};
 
 /// The kernel follows no more links in one path.
 const LINKS_MAX: usize = 40;
@@ -47,34 +51,28 @@ pub(crate) fn install(
     let _lock = store.lock()?;
     let mut state = store.state()?;
     let mut target = Index::read(store, head.index)?;
-    target.exclude(protected);
-    let local = scan(store, target.scope.clone(), &|_| {})?.index;
-    target.exclude(&local.scope.excluded);
-    let is_ordered = state.is_equalized_by(head);
-    // A rollback removes files that only the expiring history has. Without a base, all that is replaced is saved.
-    let is_by_operator = is_ordered
-        && state
-            .current()
-            .is_some_and(|current| current.deployment == head.deployment);
+    let retained = Retained::beside(store, &target)?;
     let base = match state.base_of(head) {
-        Some(base) if !is_by_operator && store.has(base.index)? => Some(base),
+        Some(base) if store.has(base.index)? => Some(Index::read(store, base.index)?),
         _ => None,
     };
-    // The remains of another snapshot cannot be told from changes by hand.
-    let is_mixed = state
-        .pending
-        .as_ref()
-        .is_some_and(|pending| pending != head);
-    let own = if is_ordered || is_mixed || base.is_none() {
-        OwnChanges::Replace
-    } else {
-        OwnChanges::Keep
-    };
-    let base = base.map_or_else(
-        || Ok(Index::default()),
-        |base| Index::read(store, base.index),
-    )?;
+    // The accounts come first, because they own the files.
+    let follow_accounts = accounts_step(store, base.as_ref(), &target, &retained)?;
+    follow_accounts()?;
+    let local = scan_beside(store, &mut target, protected, &retained, &|_| {})?.index;
+    let is_ordered = state.is_equalized_by(head);
+    let own = own_changes(&state, head, base.as_ref(), &target);
+    let base = merge_base(base.unwrap_or_default(), &state, head, &local);
     let changes = merge::changes(&base.entries, &local, &target, own);
+    // A file that the base has left out, as it does one that is in use, may be of an earlier snapshot.
+    let is_conflict = |path: &Path| {
+        !is_ordered
+            && !merge::is_incidental(path, &target.scope)
+            && !base.scope.excluded.contains(path)
+    };
+    let is_conflict = changes
+        .iter()
+        .any(|change| change.is_saved() && is_conflict(change.path));
     drop(base);
     Accounts::of(&changes)?;
     for path in data {
@@ -84,7 +82,7 @@ pub(crate) fn install(
             return Err(Error::WouldDetach(path.clone()));
         }
     }
-    let saved = save(store, &changes, !is_ordered)?;
+    let saved = save(store, &changes, is_conflict)?;
     let interrupted = state.pending.replace(head.clone());
     store.set_state(&state)?;
 
@@ -101,7 +99,7 @@ pub(crate) fn install(
     if let Err(error) =
         write(store, &changes, &target.entries).and_then(|()| activate(&target.scope, &changed))
     {
-        let rescued = undo(store, &changes, &local, &target)?;
+        let rescued = undo(store, &changes, &local, &target, &retained)?;
         state.pending = interrupted;
         store.set_state(&state)?;
         saved
@@ -110,18 +108,85 @@ pub(crate) fn install(
             .try_for_each(|path| fs::remove_dir_all(path).map_err(about(path)))?;
         return Err(error);
     }
+    // A new user's keys need the directory that has just arrived.
+    follow_accounts()?;
+    state.lacking_packages.clear();
+    if let Some(system) = &target.scope.system {
+        let installed = dpkg::installed()?;
+        let lacking = system
+            .packages
+            .keys()
+            .filter(|name| !installed.contains_key(*name));
+        state.lacking_packages = lacking.cloned().collect();
+    }
     store.advance(state, head.clone())
+}
+
+/// Records what the host keeps, and returns what gives it the accounts of `target`.
+fn accounts_step<'a>(
+    store: &Store,
+    base: Option<&Index>,
+    target: &Index,
+    retained: &'a Retained,
+) -> Result<impl Fn() -> Result<()> + use<'a>> {
+    let accounts_of = |index: &Index| Some(index.scope.system.as_ref()?.accounts.clone());
+    let before = base.and_then(accounts_of).unwrap_or_default();
+    let wanted = accounts_of(target);
+    if wanted.is_some() {
+        retained.write(store)?;
+    }
+    Ok(move || match &wanted {
+        Some(wanted) => shadow::follow(&before, wanted, &retained.logins),
+        None => Ok(()),
+    })
+}
+
+fn own_changes(state: &State, head: &Head, base: Option<&Index>, target: &Index) -> OwnChanges {
+    // The remains of another snapshot cannot be told from changes by hand.
+    let is_mixed = state
+        .pending
+        .as_ref()
+        .is_some_and(|pending| pending != head);
+    let is_new = base.is_none_or(|base| target.scope.is_whole() && !base.scope.is_whole());
+    if is_mixed || is_new || state.is_wholly_equalized_by(head) {
+        OwnChanges::Replace
+    } else if state.is_equalized_by(head) {
+        OwnChanges::ReplaceInTrees
+    } else {
+        OwnChanges::Keep
+    }
+}
+
+/// What counts as not changed on this host. Anything else is saved before it is replaced.
+fn merge_base(mut base: Index, state: &State, head: &Head, local: &Index) -> Index {
+    give_orphans_to_root(&mut base);
+    // An operator's command removes files that only the expiring history has.
+    let is_by_operator = state.is_equalized_by(head)
+        && state
+            .current()
+            .is_some_and(|current| current.deployment == head.deployment);
+    let is_forgotten = |path: &Path| {
+        is_by_operator && (state.is_wholly_equalized_by(head) || local.scope.is_apps(path))
+    };
+    let touched = &state.touched_by_apt;
+    base.entries
+        .retain(|path, _| !is_forgotten(path) && !touched.contains(path));
+    base.entries.extend(
+        touched
+            .iter()
+            .filter_map(|path| Some((path.clone(), local.entries.get(path)?.clone()))),
+    );
+    base
 }
 
 /// Writes an index's files on a host that is no node yet. It can be repeated after an interruption.
 pub fn overlay(store: &Store, index: Blob, how: Overlay) -> Result<()> {
     let _lock = store.lock()?;
     let mut target = Index::read(store, index)?;
-    if let Some(root) = target.scope.forbidden() {
-        return Err(Error::Forbidden(root.clone()));
-    }
-    let local = scan(store, target.scope.clone(), &|_| {})?.index;
-    target.exclude(&local.scope.excluded);
+    let retained = Retained::beside(store, &target)?;
+    let follow_accounts = accounts_step(store, None, &target, &retained)?;
+    follow_accounts()?;
+    let local = scan_beside(store, &mut target, &BTreeSet::new(), &retained, &|_| {})?.index;
     let mut changes = merge::changes(&Entries::default(), &local, &target, OwnChanges::Replace);
     if how == Overlay::Missing {
         let unusable = Vec::from_iter(
@@ -138,7 +203,8 @@ pub fn overlay(store: &Store, index: Blob, how: Overlay) -> Result<()> {
         });
     }
     save(store, &changes, false)?;
-    write(store, &changes, &target.entries)
+    write(store, &changes, &target.entries)?;
+    follow_accounts()
 }
 
 /// Takes back only these changes, because the app may have written meanwhile. Returns the result of [`save`].
@@ -147,8 +213,16 @@ fn undo(
     changes: &[Change<'_>],
     local: &Index,
     target: &Index,
+    retained: &Retained,
 ) -> Result<Option<PathBuf>> {
-    let mixed = scan(store, local.scope.clone(), &|_| {})?.index;
+    let mixed = scan_host(
+        store,
+        local.scope.clone(),
+        retained,
+        Contents::Stored,
+        &|_| {},
+    )?
+    .index;
     let mut back = merge::changes(&target.entries, &mixed, local, OwnChanges::Replace);
     // A directory must be empty before a file or a link can return to its place.
     let was_file = |path: &Path| {
@@ -159,7 +233,9 @@ fn undo(
     back.retain(|change| {
         change_at(changes, change.path).is_some() || change.path.ancestors().any(was_file)
     });
-    let saved = save(store, &back, true)?;
+    let is_conflict =
+        |change: &Change<'_>| change.is_saved() && !merge::is_incidental(change.path, &local.scope);
+    let saved = save(store, &back, back.iter().any(is_conflict))?;
     write(store, &back, &local.entries)?;
     Ok(saved)
 }
@@ -209,13 +285,16 @@ fn follow_first_link(path: &Path, changes: &[Change<'_>]) -> Result<Option<PathB
 
 /// Copies the files that only this host has, each with its whole path. Returns their directory, if there are any.
 /// A link becomes a file that names its target.
-fn save(store: &Store, changes: &[Change<'_>], is_conflict: bool) -> Result<Option<PathBuf>> {
+pub(super) fn save(
+    store: &Store,
+    changes: &[Change<'_>],
+    is_conflict: bool,
+) -> Result<Option<PathBuf>> {
     let own = Vec::from_iter(
         changes
             .iter()
-            .filter(|change| change.is_own)
-            .filter_map(|change| Some((change.path, change.from?)))
-            .filter(|(_, entry)| !entry.is_directory()),
+            .filter(|change| change.is_saved())
+            .filter_map(|change| Some((change.path, change.from?))),
     );
     if own.is_empty() {
         return Ok(None);
@@ -224,7 +303,7 @@ fn save(store: &Store, changes: &[Change<'_>], is_conflict: bool) -> Result<Opti
         "saved/{}",
         basic_agent_types::millis(SystemTime::now())
     ));
-    if is_conflict && !own.iter().all(|(path, _)| merge::is_of_git(path)) {
+    if is_conflict {
         directory.set_extension(CONFLICT);
     }
     let handle = paths::open(store.directory()).map_err(about(&directory))?;

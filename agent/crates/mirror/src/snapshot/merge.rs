@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
+use basic_os::host::names::file_name;
 use serde::{Deserialize, Serialize};
 
-use super::Index;
 use super::entries::Entries;
 use super::entry::Entry;
+use super::{Index, Scope};
 
 const NAMED_MAX: usize = 10;
 
@@ -16,6 +17,9 @@ const NAMED_MAX: usize = 10;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Listing {
     pub count: usize,
+    /// How many of them are outside the app's trees.
+    #[serde(default)]
+    pub(crate) elsewhere: usize,
     /// The first ones, each with how it differs.
     pub named: Vec<String>,
 }
@@ -24,6 +28,8 @@ pub struct Listing {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum OwnChanges {
     Keep,
+    /// They stay outside the app's trees.
+    ReplaceInTrees,
     Replace,
 }
 
@@ -47,11 +53,18 @@ pub(super) fn changes<'a>(
         is_own: !is_alike(change.from, base.get(change.path)) && !is_alike(change.from, change.to),
         ..change
     }));
+    // A program of the host may expect its directory, although that has nothing to copy.
+    all.retain(|change| {
+        !is_bare_directory(change, target) || change.from.is_none() || !change.is_own
+    });
     if own == OwnChanges::Replace {
         return all;
     }
-    let is_wanted =
-        |change: &Change<'_>| !change.is_own || !is_alike(change.to, base.get(change.path));
+    let is_wanted = |change: &Change<'_>| {
+        !change.is_own
+            || !is_alike(change.to, base.get(change.path))
+            || own == OwnChanges::ReplaceInTrees && target.scope.is_apps(change.path)
+    };
     // A new file needs its directories, and a directory that goes takes the host's own files along.
     let mut needed = BTreeSet::new();
     let mut removed = BTreeSet::new();
@@ -76,17 +89,28 @@ pub(super) fn changes<'a>(
 /// How `local` differs from `target` in ways that the app can notice.
 pub(crate) fn differences(local: &Index, target: &Index) -> Listing {
     let mut listing = Listing::default();
-    for change in unequal(local, target)
-        .filter(|change| !is_alike(change.from, change.to) && !is_of_git(change.path))
-    {
+    for change in unequal(local, target).filter(|change| {
+        !is_alike(change.from, change.to)
+            && !is_incidental(change.path, &target.scope)
+            && !is_bare_directory(change, target)
+    }) {
         let how = match (change.from, change.to) {
             (None, _) => "missing",
             (_, None) => "added",
             _ => "changed",
         };
         listing.add(format_args!("{} ({how})", change.path.display()));
+        listing.elsewhere +=
+            usize::from(target.scope.is_whole() && !target.scope.is_apps(change.path));
     }
     listing
+}
+
+impl Change<'_> {
+    /// Whether it replaces or removes a file that only this host has.
+    pub(super) fn is_saved(&self) -> bool {
+        self.is_own && self.from.is_some_and(|from| !from.is_directory())
+    }
 }
 
 impl Listing {
@@ -98,9 +122,23 @@ impl Listing {
     }
 }
 
-/// Even `git status` writes there.
-pub(super) fn is_of_git(path: &Path) -> bool {
+/// Whether merely looking around changes a path. Even `git status` writes in its repository, and a login in the hidden
+/// directories of a home.
+pub(super) fn is_incidental(path: &Path, scope: &Scope) -> bool {
+    let is_hidden_in_home = |above: &Path| {
+        let directory = above.parent().unwrap_or(above);
+        file_name(above).starts_with('.')
+            && (directory == Path::new("/root") || directory.parent() == Some("/home".as_ref()))
+    };
     path.iter().any(|name| name == ".git")
+        || path.ancestors().any(is_hidden_in_home) && !scope.is_apps(path)
+}
+
+/// Whether only one side has a directory outside the app's trees. Its files are changes of their own.
+fn is_bare_directory(change: &Change<'_>, target: &Index) -> bool {
+    target.scope.is_whole()
+        && change.from.xor(change.to).is_some_and(Entry::is_directory)
+        && !target.scope.is_apps(change.path)
 }
 
 fn unequal<'a>(local: &'a Index, target: &'a Index) -> impl Iterator<Item = Change<'a>> {

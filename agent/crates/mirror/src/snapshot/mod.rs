@@ -5,6 +5,9 @@
 //! ```
 //!
 //! `install` puts the last two together, so that a host ends with a whole snapshot, and `history` says which that is.
+//!
+//! A snapshot has the app's trees, which `places` finds, and normally also the rest of the server (`whole`). Of that rest, a
+//! host leaves out what it has `retained` and its `surroundings`, and `prepare` installs the packages.
 
 mod disk;
 mod entries;
@@ -13,14 +16,19 @@ mod history;
 mod images;
 mod index;
 mod install;
+mod local;
 mod merge;
 mod named;
 mod places;
+mod prepare;
+mod retained;
 mod scan;
 mod scope;
 mod store;
+mod surroundings;
 #[cfg(test)]
 mod tests;
+mod whole;
 mod write;
 
 pub use entry::Owner;
@@ -31,11 +39,14 @@ pub(crate) use images::image_versions;
 pub use index::Index;
 pub(crate) use install::install;
 pub use install::{Overlay, overlay};
+pub(crate) use local::scan_beside;
 pub use merge::Listing;
 pub(crate) use merge::differences;
 pub use places::MAIL_RELAYS;
 pub(crate) use places::{data_paths, protected};
-pub(crate) use scan::{Scan, scan};
+pub use prepare::{install_packages, package_work};
+pub use retained::Retained;
+pub(crate) use scan::{Contents, Scan, scan, scan_host};
 pub use scope::Scope;
 pub(crate) use scope::is_output;
 pub use store::{Batch, Blob, Digest, Store};

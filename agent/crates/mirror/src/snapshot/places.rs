@@ -189,6 +189,7 @@ impl Scope {
                 .iter()
                 .flat_map(|scope| scope.roots.iter().cloned()),
         );
+        scope.roots.retain(|root| !is_hosts(root));
         let all = scope.roots.clone();
         scope.roots.retain(|root| {
             !root

@@ -4,7 +4,8 @@
 //! come from the same inode.
 
 use std::collections::{BTreeSet, HashMap};
-use std::fs::{self, Metadata};
+use std::fs::{self, DirEntry, Metadata};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,11 +19,17 @@ use rustix::fs::OFlags;
 
 use super::entries::Unsorted;
 use super::entry::{Content, Entry, Name};
-use super::{Batch, Blob, Digest, Index, Owner, Scope, Store, disk, is_output};
+use super::surroundings::Surroundings;
+use super::{Batch, Blob, Digest, Index, Owner, Retained, Scope, Store, disk, is_output};
 use crate::error::{Error, Result, about};
+use crate::system::dpkg::Files;
 
 /// The files of a database server are of no use without that server's own replication.
 const SERVER_MARKERS: [&str; 2] = ["PG_VERSION", "ibdata1"];
+/// Docker and containerd have these in their directories, wherever those are.
+const ENGINE_MARKERS: [&str; 2] = ["engine-id", "io.containerd.metadata.v1.bolt"];
+/// The packages have thousands of directories, and the kernel limits the watches. Those down to this depth are watched.
+const WATCHED_DEPTH: usize = 4;
 const PATH_BYTES_MAX: usize = 3500;
 const OMITTED_MAX: usize = 20;
 
@@ -33,6 +40,7 @@ pub(crate) struct Scan {
     pub(crate) index: Index,
     /// What is left out, with the reasons.
     pub(crate) omitted: Vec<String>,
+    pub(crate) surroundings: Surroundings,
 }
 
 /// Pairs of a stamp and its digest, sorted in place. A hash map would need twice the memory.
@@ -40,6 +48,7 @@ struct Known(Vec<u8>);
 
 struct Scanner<'a> {
     store: &'a Store,
+    contents: Contents,
     batch: Batch,
     /// The last scan's cache.
     known: Known,
@@ -54,71 +63,39 @@ struct Scanner<'a> {
     omitted: Vec<String>,
 }
 
+/// Whether a scan reads the files.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Contents {
+    Stored,
+    /// The index has only their sizes, unless the store has them already.
+    Measured,
+}
+
+/// For a scope that is not the whole server.
+pub(crate) fn scan(store: &Store, scope: Scope, watch: &dyn Fn(&Path)) -> Result<Scan> {
+    scan_host(store, scope, &Retained::default(), Contents::Stored, watch)
+}
+
 /// The index's scope also excludes the directories that are left out, so that they do not count as empty.
 /// `watch` is called for each directory before it is read. The caller holds the store's lock.
-pub(crate) fn scan(store: &Store, mut scope: Scope, watch: &dyn Fn(&Path)) -> Result<Scan> {
-    // The small scopes from which a new host is made must not displace the cache of the app's trees.
-    let cache = Some(store.directory().join("stamps")).filter(|_| !scope.is_transient);
-    let mut scanner = Scanner::new(store, cache.as_deref())?;
-    // The server of such a mount may be the lost writer, and a failover must not wait for it.
-    let mounts = if_present(Mounts::read()).map_err(about("/proc"))?;
-    for point in mounts.into_iter().flat_map(|mounts| mounts.remote) {
-        if scope.contains(&point) || scope.leads_through(&point) {
-            scanner.omit(&point, "is on a network file system");
-            let below = scope.roots.iter().filter(|root| root.starts_with(&point));
-            scope.excluded.extend(below.cloned());
-            scope.directories.retain(|path| !path.starts_with(&point));
-            scope.excluded.insert(point);
-        }
+pub(crate) fn scan_host(
+    store: &Store,
+    mut scope: Scope,
+    retained: &Retained,
+    contents: Contents,
+    watch: &dyn Fn(&Path),
+) -> Result<Scan> {
+    let cache = store.directory().join("stamps");
+    let mut scanner = Scanner::new(store, &cache, contents)?;
+    scanner.exclude_unreachable(&mut scope)?;
+    let mut surroundings = Surroundings::default();
+    if scope.is_whole() {
+        surroundings = Surroundings::exclude_from(&mut scope, retained)?;
     }
-    // A host may keep its logs on another disk.
-    let linked = scope
-        .directories
-        .iter()
-        .filter(|path| !scope.contains(path) && path.ancestors().any(Path::is_symlink));
-    let linked = Vec::from_iter(linked.cloned());
-    scope.excluded.extend(linked);
-    let above = scope
-        .roots
-        .iter()
-        .filter(|root| !scope.excluded.contains(*root))
-        .filter_map(|root| root.parent())
-        .chain(scope.wanted_directories().map(PathBuf::as_path));
-    for path in BTreeSet::from_iter(above.flat_map(Path::ancestors)) {
-        // A directory of logs changes with every request.
-        if scope.roots.iter().any(|root| root.starts_with(path)) {
-            watch(path);
-        }
-        if let Some(directory) = disk::open_directory(path)?.filter(|_| path.parent().is_some()) {
-            scanner.add_directory(&directory)?;
-        }
-    }
-    let mut pending = Vec::new();
-    for root in scope.roots.iter().filter(|root| scope.admits(root)) {
-        if let Some(parent) = disk::open_directory(directory_of(root))? {
-            pending.extend(scanner.add(&parent, root.clone())?);
-        }
-    }
-    while let Some(path) = pending.pop() {
-        watch(&path);
-        let Some(directory) = disk::open_directory(&path)? else {
-            continue;
-        };
-        let Some(children) = scanner.list(&directory)? else {
-            // A scope is stored as JSON, which has only UTF-8.
-            if path.to_str().is_none() {
-                return Err(Error::Forbidden(path));
-            }
-            scope.excluded.insert(path);
-            continue;
-        };
-        scanner.add_directory(&directory)?;
-        for child in children.into_iter().filter(|child| scope.admits(child)) {
-            pending.extend(scanner.add(&directory, child)?);
-        }
-    }
+    let parents = scanner.add_trees(&mut scope, &surroundings.packaged, watch)?;
+    scanner.add_parents(&scope, &parents)?;
     scanner.batch.commit()?;
-    if let Some(cache) = cache {
+    if !scope.is_transient && contents == Contents::Stored {
         atomic::replace(&cache, &scanner.stamps).map_err(about(&cache))?;
     }
     Ok(Scan {
@@ -127,6 +104,7 @@ pub(crate) fn scan(store: &Store, mut scope: Scope, watch: &dyn Fn(&Path)) -> Re
             entries: scanner.entries.sorted(),
         },
         omitted: scanner.omitted,
+        surroundings,
     })
 }
 
@@ -144,13 +122,11 @@ impl Known {
 }
 
 impl<'a> Scanner<'a> {
-    fn new(store: &'a Store, cache: Option<&Path>) -> Result<Self> {
-        let cached = cache
-            .map(|path| if_present(fs::read(path)).map_err(about(path)))
-            .transpose()?
-            .flatten();
+    fn new(store: &'a Store, cache: &Path, contents: Contents) -> Result<Self> {
+        let cached = if_present(fs::read(cache)).map_err(about(cache))?;
         Ok(Self {
             store,
+            contents,
             batch: Batch::new(store)?,
             known: Known::new(cached.unwrap_or_default()),
             stamps: Vec::new(),
@@ -163,24 +139,136 @@ impl<'a> Scanner<'a> {
         })
     }
 
-    /// Returns `None` if the directory is left out.
-    fn list(&mut self, directory: &Directory) -> Result<Option<Vec<PathBuf>>> {
-        let path = directory.path();
-        let reason = if SERVER_MARKERS
+    fn exclude_unreachable(&mut self, scope: &mut Scope) -> Result<()> {
+        // The server of such a mount may be the lost writer, and a failover must not wait for it.
+        let mounts = if_present(Mounts::read()).map_err(about("/proc"))?;
+        for point in mounts.into_iter().flat_map(|mounts| mounts.remote) {
+            if scope.contains(&point) || scope.leads_through(&point) {
+                let below = scope.roots.iter().filter(|root| root.starts_with(&point));
+                let below = Vec::from_iter(below.cloned());
+                if scope.is_apps(&point) || !below.is_empty() {
+                    self.omit(&point, "is on a network file system");
+                }
+                scope.excluded.extend(below);
+                scope.directories.retain(|path| !path.starts_with(&point));
+                scope.excluded.insert(point);
+            }
+        }
+        // A host may keep its logs on another disk.
+        let linked = scope
+            .directories
             .iter()
-            .any(|name| directory.join(name).exists())
-        {
+            .filter(|path| !scope.contains(path) && path.ancestors().any(Path::is_symlink));
+        let linked = Vec::from_iter(linked.cloned());
+        scope.excluded.extend(linked);
+        Ok(())
+    }
+
+    /// Returns the packages' directories that have something of the server's.
+    fn add_trees(
+        &mut self,
+        scope: &mut Scope,
+        packaged: &Files,
+        watch: &dyn Fn(&Path),
+    ) -> Result<BTreeSet<PathBuf>> {
+        let mut pending = Vec::from_iter(scope.is_whole().then(|| PathBuf::from("/")));
+        for root in scope.roots.iter().filter(|root| scope.admits(root)) {
+            let above = directory_of(root);
+            above.ancestors().for_each(watch);
+            if let Some(parent) = disk::open_directory(above)? {
+                pending.extend(self.add(&parent, root.clone())?);
+            }
+        }
+        let mut parents = BTreeSet::new();
+        while let Some(path) = pending.pop() {
+            let is_apps = scope.is_apps(&path);
+            let is_packages = !is_apps && packaged.has(&path);
+            if !is_packages || path.ancestors().nth(WATCHED_DEPTH + 1).is_none() {
+                watch(&path);
+            }
+            let Some(directory) = disk::open_directory(&path)? else {
+                continue;
+            };
+            let Some(children) = self.list(&directory)? else {
+                // A scope is stored as JSON, which has only UTF-8.
+                if path.to_str().is_none() {
+                    return Err(Error::Forbidden(path));
+                }
+                scope.excluded.insert(path);
+                continue;
+            };
+            if !is_packages && path.parent().is_some() {
+                self.add_directory(&directory)?;
+            }
+            for child in children {
+                let inner = path.join(child.file_name());
+                let is_servers = is_apps || !packaged.has(&inner);
+                if !is_servers && !child.file_type().is_ok_and(|kind| kind.is_dir()) {
+                    continue;
+                }
+                // Each root has been added above.
+                if scope.admits(&inner) && !scope.roots.contains(&inner) {
+                    parents.extend((is_packages && is_servers).then(|| path.clone()));
+                    pending.extend(self.add(&directory, inner)?);
+                }
+            }
+        }
+        Ok(parents)
+    }
+
+    /// Adds the directories above the roots and `parents`, and what the scope has without content.
+    fn add_parents(&mut self, scope: &Scope, parents: &BTreeSet<PathBuf>) -> Result<()> {
+        let above = scope
+            .roots
+            .iter()
+            .filter(|root| !scope.excluded.contains(*root))
+            .filter_map(|root| root.parent())
+            .chain(
+                scope
+                    .wanted(&scope.directories)
+                    .chain(parents)
+                    .map(PathBuf::as_path),
+            );
+        for path in BTreeSet::from_iter(above.flat_map(Path::ancestors)) {
+            if let Some(directory) = disk::open_directory(path)?.filter(|_| path.parent().is_some())
+            {
+                self.add_directory(&directory)?;
+            }
+        }
+        for path in scope.wanted(&scope.log_files) {
+            if let Some(metadata) = if_present(path.symlink_metadata()).map_err(about(path))? {
+                let blob = self.batch.add_bytes(&[])?;
+                self.insert(
+                    path.clone(),
+                    path,
+                    Content::File { blob, modified: 0 },
+                    &metadata,
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the directory is left out.
+    fn list(&mut self, directory: &Directory) -> Result<Option<Vec<DirEntry>>> {
+        let path = directory.path();
+        let entries = if_present(fs::read_dir(directory.pinned())).map_err(about(path))?;
+        let entries: io::Result<Vec<_>> = entries.into_iter().flatten().collect();
+        let entries = entries.map_err(about(path))?;
+        let names = Vec::from_iter(entries.iter().map(DirEntry::file_name));
+        let has = |markers: [&str; 2]| {
+            names
+                .iter()
+                .any(|name| name == markers[0] || name == markers[1])
+        };
+        let reason = if has(SERVER_MARKERS) {
             "belongs to a database server"
+        } else if has(ENGINE_MARKERS) {
+            "belongs to a container engine"
         } else if path.as_os_str().len() > PATH_BYTES_MAX {
             "is nested too deeply"
         } else {
-            let entries = if_present(fs::read_dir(directory.pinned())).map_err(about(path))?;
-            return entries
-                .into_iter()
-                .flatten()
-                .map(|entry| Ok(path.join(entry.map_err(about(path))?.file_name())))
-                .collect::<Result<Vec<_>>>()
-                .map(Some);
+            return Ok(Some(entries));
         };
         self.omit(path, reason);
         Ok(None)
@@ -216,7 +304,12 @@ impl<'a> Scanner<'a> {
             digest,
             size: metadata.len(),
         });
-        if !blob.map_or(Ok(false), |blob| self.store.has(blob))? {
+        if self.contents == Contents::Measured {
+            blob = blob.or(Some(Blob {
+                digest: Digest([0; 32]),
+                size: metadata.len(),
+            }));
+        } else if !blob.map_or(Ok(false), |blob| self.store.has(blob))? {
             let file = match disk::open_at(
                 parent,
                 name,

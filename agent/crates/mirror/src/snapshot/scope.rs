@@ -7,65 +7,40 @@ use std::path::{Path, PathBuf};
 use basic_agent_site::server::WebServer;
 use serde::{Deserialize, Serialize};
 
+use crate::hosts_own;
+use crate::system::System;
+
 /// The name under which a file is written. It is fixed, so that crashes leave at most one in a directory, and the next attempt removes that.
 pub(super) const TEMPORARY: &str = ".basic-agent-mirror";
-/// The host's own trees. No setting and no snapshot can bring them, or a directory above them, into the mirror.
-const HOSTS_TREES: &[&str] = &[
-    "/boot",
-    "/dev",
-    "/proc",
-    "/run",
-    "/sys",
-    "/tmp",
-    "/var/lib/docker",
-    "/var/lib/dpkg",
-    "/var/log",
-    "/var/spool",
-    "/var/tmp",
-    "/root/.ssh",
+/// These have the files of both the host and the server, so none can be a tree of the app.
+const MIXED_DIRECTORIES: [&str; 7] = [
+    "/",
+    "/etc",
+    "/etc/systemd",
+    "/etc/systemd/system",
+    "/home",
+    "/root",
+    "/var",
 ];
-/// The same for these names in `/etc`, with any extension. A copy of a crontab would run its jobs on every host.
-const HOSTS_SETTINGS: &[&str] = &[
-    "NetworkManager",
-    "cloud",
-    "cron",
-    "crontab",
-    "crypttab",
-    "firewalld",
-    "fstab",
-    "group",
-    "gshadow",
-    "hostname",
-    "hosts",
-    "iptables",
-    "machine-id",
-    "netplan",
-    "network",
-    "nftables",
-    "pam",
-    "passwd",
-    "resolv.conf",
-    "shadow",
-    "ssh",
-    "ssl/certs/ca-certificates",
-    "sudoers",
-    "sysctl",
-    "systemd/network",
-    "ufw",
-];
-/// People's logins, if a tree is a home directory.
+/// People's logins, if one of the app's trees is a home directory.
 const LOGIN_NAMES: [&str; 4] = [".ssh", ".bash_history", ".lesshst", ".viminfo"];
 
 /// All paths are absolute, and have no link above their last name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Scope {
-    /// Trees and single files. One that does not exist is deleted on the other hosts.
+    /// The app's trees and single files. One that does not exist is deleted on the other hosts.
     pub roots: BTreeSet<PathBuf>,
     /// Of a root and an exclusion, the one that is nearer to a path decides.
     pub(crate) excluded: BTreeSet<PathBuf>,
     /// Directories without their content. A host that has one keeps it as it is.
     pub(crate) directories: BTreeSet<PathBuf>,
+    /// Files without their content, in those directories.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) log_files: BTreeSet<PathBuf>,
+    /// If it is set, the scope is the whole server: the roots, and all else that does not belong to a host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub system: Option<System>,
     /// The web server, which must accept its files.
     pub(crate) server: Option<WebServer>,
     /// The roots that the web server's settings name, such as its keys.
@@ -74,7 +49,7 @@ pub struct Scope {
     pub images: Option<super::Images>,
     /// The mail relays that the first host starts at boot. Another host starts them when it first runs the app.
     pub(crate) relays: BTreeSet<String>,
-    /// It is scanned only once, so its hashes are not cached.
+    /// It is scanned only once, so it does not replace the cache of hashes.
     pub(crate) is_transient: bool,
 }
 
@@ -87,20 +62,36 @@ impl Scope {
                 return true;
             }
         }
-        false
+        self.is_whole()
+    }
+
+    pub fn is_whole(&self) -> bool {
+        self.system.is_some()
+    }
+
+    /// Whether a path is in one of the roots.
+    pub(crate) fn is_apps(&self, path: &Path) -> bool {
+        path.ancestors().any(|above| self.roots.contains(above))
     }
 
     /// Like [`Scope::contains`], for a path whose directory is known to belong.
     pub(super) fn admits(&self, path: &Path) -> bool {
-        !self.excluded.contains(path) && !path.file_name().is_some_and(is_local)
+        let name = path.file_name().unwrap_or_default();
+        let is_hosts = if self.is_whole() {
+            hosts_own::has_path(path)
+        } else {
+            LOGIN_NAMES.iter().any(|login| name == *login)
+        };
+        !is_hosts && !self.excluded.contains(path) && !is_local(name)
     }
 
     /// Whether a path is a directory above a root. A snapshot has its owner and its mode, which protect the root.
     pub(crate) fn leads_through(&self, path: &Path) -> bool {
         self.is_above_root(path)
             || self
-                .wanted_directories()
-                .any(|directory| directory.starts_with(path))
+                .wanted(&self.directories)
+                .chain(self.wanted(&self.log_files))
+                .any(|wanted| wanted.starts_with(path))
     }
 
     /// Whether a path of an index is there only for one of the `directories`, and so may differ between the hosts.
@@ -108,11 +99,13 @@ impl Scope {
         !self.contains(path) && !self.is_above_root(path)
     }
 
-    pub(super) fn wanted_directories(&self) -> impl Iterator<Item = &PathBuf> {
+    /// Those of `directories` or `log_files` that are not excluded.
+    pub(super) fn wanted<'a>(
+        &'a self,
+        paths: &'a BTreeSet<PathBuf>,
+    ) -> impl Iterator<Item = &'a PathBuf> {
         let is_excluded = |path: &Path| path.ancestors().any(|above| self.excluded.contains(above));
-        self.directories
-            .iter()
-            .filter(move |path| !is_excluded(path))
+        paths.iter().filter(move |path| !is_excluded(path))
     }
 
     fn is_above_root(&self, path: &Path) -> bool {
@@ -120,27 +113,12 @@ impl Scope {
             .iter()
             .any(|root| root != path && root.starts_with(path) && !self.excluded.contains(root))
     }
-
-    /// The first root that belongs to the host.
-    pub fn forbidden(&self) -> Option<&PathBuf> {
-        self.roots.iter().find(|root| is_hosts(root))
-    }
 }
 
+/// Whether a path cannot be one of the app's trees.
 pub(super) fn is_hosts(root: &Path) -> bool {
-    let text = format!("{}/", root.display());
-    let is_setting = |name: &str| {
-        HOSTS_SETTINGS.iter().any(|start| {
-            name.strip_prefix(start)
-                .is_some_and(|rest| rest.starts_with(['/', '.', '-']))
-                || start.starts_with(name)
-        })
-    };
-    HOSTS_TREES
-        .iter()
-        .any(|tree| root.starts_with(tree) || Path::new(tree).starts_with(root))
-        || text.strip_prefix("/etc/").is_some_and(is_setting)
-        || matches!(&*text, "/home/" | "/etc/systemd/system/")
+    MIXED_DIRECTORIES.iter().any(|path| root == Path::new(path))
+        || root.ancestors().any(hosts_own::has_path)
         || root
             .iter()
             .any(|name| name == ".ssh" || name.to_string_lossy().starts_with("basic-agent"))
@@ -176,5 +154,4 @@ fn is_local(name: &OsStr) -> bool {
         || text
             .rsplit_once(".saved-")
             .is_some_and(|(_, time)| time.starts_with(|c: char| c.is_ascii_digit()))
-        || LOGIN_NAMES.contains(&&*text)
 }

@@ -4,6 +4,7 @@
 //! state.json        the history, and until when this host's own changes count as withheld
 //! objects/AB/AB…    a file's content or an index, named by its BLAKE3 hash. It is durable once it has this name
 //! incoming/…/       objects that are not durable yet
+//! retained.json     what this host had before its first snapshot of the whole server
 //! stamps            the scan's cache
 //! saved/TIME/       this host's own files that a snapshot has replaced
 //! ```
@@ -120,7 +121,7 @@ impl Store {
     }
 
     /// Keeps other threads and processes from scanning, installing and changing the state, until the result is dropped.
-    pub(crate) fn lock(&self) -> Result<File> {
+    pub fn lock(&self) -> Result<File> {
         let directory = self.create()?;
         directory.lock().map_err(about(&self.0))?;
         Ok(directory)
@@ -322,7 +323,7 @@ impl Batch {
     }
 
     /// Adds up to `size` bytes of the file at `path`. It reads a large new content twice, so that a known one is not written.
-    pub(super) fn add_file(&mut self, mut file: &File, size: u64, path: &Path) -> Result<Blob> {
+    pub(crate) fn add_file(&mut self, mut file: &File, size: u64, path: &Path) -> Result<Blob> {
         if size <= BUFFER_BYTES {
             let mut bytes = Vec::new();
             each_part(file, size, path, |part| {
@@ -339,6 +340,7 @@ impl Batch {
         if self.store.has(Blob::of(&hasher))? {
             return Ok(Blob::of(&hasher));
         }
+        disk::require_space(self.store.create()?, &self.store.0, size)?;
         io::Seek::rewind(&mut file).map_err(about(path))?;
         each_part(file, size, path, |part| self.write(part))?;
         self.finish()

@@ -131,7 +131,7 @@ fn a_snapshot_that_a_crash_has_interrupted_is_completed() {
         .set_state(&State {
             history: vec![first],
             pending: Some(second.clone()),
-            withheld_until: None,
+            ..State::default()
         })
         .unwrap();
     host.sh("echo 2 >a; : >b; : >.basic-agent-mirror");
@@ -324,6 +324,7 @@ fn the_scope_has_whole_projects_and_nothing_of_the_host() {
         "/etc/systemd",
         "/root",
         "/var",
+        "/var/snap",
         "/home/ann/.ssh/key",
         "/etc/basic-agent/key",
     ] {
@@ -340,7 +341,7 @@ fn the_scope_has_whole_projects_and_nothing_of_the_host() {
         excluded: ["/srv/shop/data".into()].into(),
         ..Scope::default()
     };
-    assert_eq!(scope.forbidden(), None);
+    assert!(!scope.roots.iter().any(|root| scope::is_hosts(root)));
     for (name, belongs) in [
         ("vendor/psr/log/a.php", true),
         ("jquery.log.js", true),

@@ -243,7 +243,7 @@ fn create_link(
     Ok(unlinkat(parent, TEMPORARY, AtFlags::REMOVEDIR)?)
 }
 
-/// A directory stays if it holds something that is not the mirror's, such as replicated data.
+/// A directory stays if it holds something that is not the mirror's, such as replicated data or a mount.
 fn remove(parent: &Directory, path: &Path) -> Result<()> {
     let mut flags = AtFlags::empty();
     if let Some(directory) = disk::open_directory(path)? {
@@ -260,7 +260,7 @@ fn remove(parent: &Directory, path: &Path) -> Result<()> {
         flags = AtFlags::REMOVEDIR;
     }
     match unlinkat(parent, name_of(path), flags) {
-        Ok(()) | Err(Errno::NOENT | Errno::NOTEMPTY) => Ok(()),
+        Ok(()) | Err(Errno::NOENT | Errno::NOTEMPTY | Errno::BUSY) => Ok(()),
         Err(error) => Err(about(path)(error)),
     }
 }

@@ -1,9 +1,8 @@
 //! `setup -` and `setup --recover`: make an empty host the same server, before it becomes a node.
 //!
 //! `plan` compares the host with the cluster's blueprint. Each of the `pieces` is a step of the journal that is committed
-//! by itself. A failure leaves the earlier ones in place, so the next attempt goes on from there. `apt` installs packages.
+//! by itself. A failure leaves the earlier ones in place, so the next attempt goes on from there.
 
-mod apt;
 mod pieces;
 mod plan;
 
@@ -13,7 +12,7 @@ use basic_agent_backup::restore::{Purpose, Recovery};
 use basic_agent_cluster::settings::choices::Choices;
 use basic_agent_mirror::blueprint::Blueprint;
 use basic_agent_mirror::node::Client;
-use basic_agent_mirror::snapshot::{Index, Store};
+use basic_agent_mirror::snapshot::{Index, Retained, Store};
 
 pub(crate) use self::pieces::Piece;
 use crate::apply::{confirm, host_differences};
@@ -179,7 +178,11 @@ fn propose(
     is_confirmed: bool,
     output: &mut dyn Operator,
 ) -> Result<Vec<Piece>> {
-    let facts = plan::Facts::gather(blueprint)?;
+    let store = Store::of_host();
+    let server = Index::read(&store, blueprint.trees)?;
+    // The host has each file in the store and in its place.
+    server.require_room(&store, 2)?;
+    let facts = plan::Facts::gather(blueprint, &server.scope)?;
     let pieces = plan::decide(
         blueprint,
         &facts,
@@ -189,14 +192,8 @@ fn propose(
     if blueprint.description.packages.is_none() {
         output.remark("warning: the cluster's host has no dpkg, so its packages are unknown; install them before you go on");
     }
-    let trees = Index::read(&Store::of_host(), blueprint.trees)?;
-    let (count, bytes) = trees.totals();
-    output.remark(&format!(
-        "The server has {count} files of code and settings, with {}, in:",
-        bytesize::ByteSize(bytes)
-    ));
-    for root in trees.roots() {
-        output.remark(&format!("  {}", shown(&root.to_string_lossy())));
+    for line in describe(&server, &Retained::beside(&store, &server)?) {
+        output.remark(&shown(&line).to_string());
     }
     let last = format!("{goal}, which has a plan of its own");
     confirm(
@@ -205,6 +202,32 @@ fn propose(
         output,
     )?;
     Ok(pieces)
+}
+
+/// What the host gets, and what it keeps.
+fn describe(server: &Index, retained: &Retained) -> Vec<String> {
+    let (count, bytes) = server.totals();
+    let bytes = bytesize::ByteSize(bytes);
+    let Some(system) = &server.scope.system else {
+        let heading =
+            format!("The server has {count} files of code and settings, with {bytes}, in:");
+        let roots = server.roots().map(|root| format!("  {}", root.display()));
+        return Vec::from_iter([heading].into_iter().chain(roots));
+    };
+    let listed = |names: Vec<&str>| {
+        if names.is_empty() {
+            "none".to_owned()
+        } else {
+            names.join(", ")
+        }
+    };
+    vec![
+        format!("Beside its packages and its data, the server has {count} files with {bytes}. The largest directories are {}.", server.largest()),
+        format!("These logins of the server will work here, with their passwords, keys and rights: {}.", listed(system.user_names().collect())),
+        "This host keeps its name, its kernel, its network, its disks, and the files that only it has.".to_owned(),
+        format!("  Its own logins: {}", listed(retained.login_names().collect())),
+        format!("  The settings of the services that it runs: {}", listed(retained.packages.iter().map(String::as_str).collect())),
+    ]
 }
 
 fn carry_out(

@@ -8,12 +8,15 @@ use std::path::Path;
 use basic_agent_mirror::blueprint::User;
 use basic_agent_mirror::comparison::{Package, Role};
 use basic_agent_mirror::snapshot::Images;
-use basic_agent_mirror::snapshot::{Blob, Overlay, Store, overlay};
+use basic_agent_mirror::snapshot::{
+    Blob, Index, Overlay, Retained, Store, install_packages, overlay,
+};
+use basic_agent_mirror::system::apt::{self, Others};
+use basic_agent_mirror::system::{Installed, Work};
 use basic_os::account::{Account, Names};
 use basic_os::paths;
 use serde::{Deserialize, Serialize};
 
-use super::apt;
 use crate::error::{Error, Result, about};
 use crate::systemd::service::run;
 
@@ -23,6 +26,15 @@ const NO_LOGIN: &str = "/usr/sbin/nologin";
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Piece {
+    /// Records what stays this host's own, beside that index of the whole server.
+    Retain(Blob),
+    ServerPackages {
+        index: Blob,
+        /// For the plan: those that an administrator has asked for, and the number of all.
+        chosen: Vec<String>,
+        count: usize,
+    },
+    /// This, `Packages`, `Locales`, `TimeZone` and `Accounts` complete a snapshot that has only the app's trees.
     PackageSources(Blob),
     Packages(BTreeMap<String, Package>),
     Locales(Vec<String>),
@@ -45,7 +57,28 @@ impl Piece {
         let store = Store::of_host();
         match self {
             Self::PackageSources(index) => overlay(&store, *index, Overlay::Missing)?,
-            Self::Packages(packages) => apt::install(packages, hold)?,
+            Self::Retain(index) => {
+                Retained::beside(&store, &Index::read(&store, *index)?)?.write(&store)?;
+            }
+            Self::ServerPackages { index, .. } => {
+                install_packages(&store, *index, &BTreeSet::new(), Others::Wait, hold)?;
+            }
+            Self::Packages(packages) => {
+                let wanted = packages.iter().map(|(name, package)| {
+                    let installed = Installed {
+                        version: package.version.clone(),
+                        is_automatic: matches!(package.role, Role::Needed | Role::Recommended),
+                        ..Installed::default()
+                    };
+                    (name.clone(), installed)
+                });
+                apt::carry_out(
+                    &store,
+                    &Work::installing(wanted.collect()),
+                    Others::Wait,
+                    hold,
+                )?;
+            }
             Self::Locales(names) => generate_locales(names)?,
             Self::Images(images) => {
                 let unit = if images.engine.ends_with("podman.sock") {
@@ -74,16 +107,12 @@ impl Piece {
                 trees,
                 directories,
             } => {
-                overlay(&store, *server_settings, Overlay::Exact)?;
+                // A snapshot of the whole server brings the accounts that own the other files.
                 overlay(&store, *trees, Overlay::Exact)?;
+                overlay(&store, *server_settings, Overlay::Exact)?;
                 overlay(&store, *directories, Overlay::Missing)?;
                 run(&["systemctl", "daemon-reload"])?;
-                // Status 65 only says that some lines were ignored, as at every boot.
-                run(&[
-                    "sh",
-                    "-c",
-                    "systemd-tmpfiles --create --prefix=/run || [ $? = 65 ]",
-                ])?;
+                basic_agent_mirror::node::helper::refresh_derived_files()?;
             }
         }
         Ok(())
@@ -92,7 +121,7 @@ impl Piece {
     /// Removes what only served the step. What it has installed stays for the next attempt.
     pub(crate) fn clean_up(&self) -> Result<()> {
         match self {
-            Self::Packages(_) => apt::allow_services(),
+            Self::Packages(_) | Self::ServerPackages { .. } => Ok(apt::allow_services()?),
             _ => Ok(()),
         }
     }
@@ -184,6 +213,12 @@ fn create_accounts(
 impl fmt::Display for Piece {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Retain(_) => f.write_str("record what stays this host's own"),
+            Self::ServerPackages { chosen, count, .. } => write!(
+                f,
+                "add the server's package sources, install or upgrade {count} packages, and start none of them: {}",
+                chosen.join(" ")
+            ),
             Self::PackageSources(_) => f.write_str(
                 "add the cluster's further package sources and their keys, if it has any",
             ),
@@ -212,7 +247,7 @@ impl fmt::Display for Piece {
             ),
             Self::Files { .. } => write!(
                 f,
-                "write the code and the settings, also those of the database; this host's own files there move to {}/saved",
+                "write the server's files; those that they replace move to {}/saved",
                 Store::of_host().directory().display()
             ),
         }

@@ -1,11 +1,11 @@
 //! Decides what a host lacks of a blueprint.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use basic_agent_mirror::blueprint::Blueprint;
 use basic_agent_mirror::comparison::{Description, DifferenceKind, Item, Role};
-use basic_agent_mirror::snapshot::{Images, Index, Store};
+use basic_agent_mirror::snapshot::{Images, Scope};
+use basic_agent_mirror::system::{Packages, Work, apt};
 
 use super::pieces::Piece;
 use crate::error::{Refusal, Result};
@@ -17,6 +17,8 @@ const TOOLS: [&str; 3] = ["iproute2", "locales", "nftables"];
 const ENGINES: [&str; 5] = ["aardvark-dns", "apparmor", "containerd", "docker", "podman"];
 
 pub(super) struct Facts {
+    /// Set if the snapshot has the whole server: what the host lacks of its packages.
+    work: Option<Work>,
     images: Option<Images>,
     lacks_engine: bool,
     description: Description,
@@ -26,17 +28,22 @@ pub(super) struct Facts {
 }
 
 impl Facts {
-    pub(super) fn gather(blueprint: &Blueprint) -> Result<Self> {
-        let has_apt = Path::new("/usr/bin/apt-get").exists();
-        let images = Index::scope_of(&Store::of_host(), blueprint.trees)?.images;
+    pub(super) fn gather(blueprint: &Blueprint, scope: &Scope) -> Result<Self> {
+        let has_apt = apt::is_present();
+        let images = scope.images.clone();
+        let work = scope
+            .system
+            .as_ref()
+            .map(|system| apt::work(&Packages::new(), &system.packages));
         Ok(Self {
+            work: work.transpose()?,
             lacks_engine: images
                 .as_ref()
                 .is_some_and(|images| !images.engine.exists()),
             images,
             description: Description::like(&blueprint.description)?,
             has_apt,
-            is_unfinished: has_apt && super::apt::is_unfinished()?,
+            is_unfinished: has_apt && apt::is_unfinished()?,
         })
     }
 }
@@ -95,23 +102,44 @@ pub(super) fn decide(
             "install those, and repeat the command",
         ));
     }
+    for blocked in facts.work.iter().flat_map(|work| &work.blocked) {
+        refusals.push(Refusal::new(
+            format!("this host lacks {blocked}"),
+            "install that yourself, or add \"package:NAME\" to the cluster's [app] dismiss; then repeat the command",
+        ));
+    }
     if !refusals.is_empty() {
         return Err(refusals);
     }
     let mut pieces = Vec::new();
-    if !packages.is_empty() || facts.is_unfinished {
-        pieces.extend([
-            Piece::PackageSources(blueprint.package_sources),
-            Piece::Packages(packages),
-        ]);
+    if let Some(work) = &facts.work {
+        pieces.push(Piece::Retain(blueprint.trees));
+        if facts.has_apt && (!work.is_empty() || facts.is_unfinished) {
+            let chosen = work
+                .install
+                .iter()
+                .filter(|(_, package)| !package.is_automatic);
+            pieces.push(Piece::ServerPackages {
+                index: blueprint.trees,
+                chosen: chosen.map(|(name, _)| name.clone()).collect(),
+                count: work.install.len(),
+            });
+        }
+    } else {
+        if !packages.is_empty() || facts.is_unfinished {
+            pieces.extend([
+                Piece::PackageSources(blueprint.package_sources),
+                Piece::Packages(packages),
+            ]);
+        }
+        pieces.extend((!locales.is_empty()).then_some(Piece::Locales(locales)));
+        pieces.extend(time_zone);
+        // The packages have made their own accounts by then.
+        pieces.push(Piece::Accounts {
+            users: blueprint.users.clone(),
+            groups: blueprint.groups.clone(),
+        });
     }
-    pieces.extend((!locales.is_empty()).then_some(Piece::Locales(locales)));
-    pieces.extend(time_zone);
-    // The packages have made their own accounts by then.
-    pieces.push(Piece::Accounts {
-        users: blueprint.users.clone(),
-        groups: blueprint.groups.clone(),
-    });
     pieces.push(Piece::Files {
         server_settings: blueprint.server_settings,
         trees: blueprint.trees,
@@ -141,6 +169,7 @@ mod tests {
             &Facts {
                 description: from_value(own).unwrap(),
                 has_apt,
+                work: None,
                 images: None,
                 lacks_engine: false,
                 is_unfinished: false,

@@ -1,0 +1,99 @@
+//! Reads this host's files, packages and accounts into an index. Everything here blocks.
+
+use std::collections::BTreeSet;
+
+use super::Mirror;
+use crate::error::{Error, Result};
+use crate::snapshot::{self, Contents, Index, Retained, Scope, State};
+use crate::system::{Origin, System, dpkg};
+
+/// How much of the host a snapshot has.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Extent {
+    /// Only an operator may extend the snapshots, because the other hosts' files may be the right ones.
+    AsBefore,
+    Widest,
+}
+
+impl Mirror {
+    /// An app that runs on all nodes writes on each of them, and its hosts get no files while it serves.
+    pub(super) fn may_be_whole(&self) -> bool {
+        !self.runs_on_all()
+            && self
+                .reports
+                .all()
+                .values()
+                .all(|report| report.accepts_whole)
+    }
+
+    /// The caller holds the store's lock.
+    pub(super) fn read_host(&self, state: &State, extent: Extent) -> Result<Index> {
+        let settings = self.settings();
+        let store = &self.store;
+        let lost = store.missing(state.history.iter().map(|head| head.index))?;
+        let previous = state
+            .history
+            .iter()
+            .find(|head| !lost.contains(&head.index))
+            .map(|head| Index::scope_of(store, head.index))
+            .transpose()?;
+        let (mut scope, mut omitted) =
+            Scope::find(store, &settings, self.compose.as_ref(), previous.as_ref())?;
+        let was_whole = state.current().is_some_and(|head| head.trees.is_some());
+        let begins = (extent == Extent::Widest || state.history.is_empty()) && self.may_be_whole();
+        let retained = Retained::of_writer(store)?;
+        if was_whole && !self.runs_on_all() || begins {
+            scope.widen();
+            // What could not be one of the app's trees is copied with the rest.
+            omitted.clear();
+            require_idle_dpkg()?;
+        }
+        if scope.is_whole() && !was_whole {
+            let sizes =
+                snapshot::scan_host(store, scope.clone(), &retained, Contents::Measured, &|_| {})?;
+            sizes.index.require_room(store, 1)?;
+        }
+        let mut scan = self.watching(&scope, |watch| {
+            snapshot::scan_host(store, scope.clone(), &retained, Contents::Stored, watch)
+        })?;
+        omitted.append(&mut scan.omitted);
+        let previous = previous.unwrap_or_default();
+        // A file that is in use at one scan only is just being copied or downloaded.
+        let lasting = scan.surroundings.in_use.intersection(&previous.excluded);
+        omitted.extend(
+            lasting
+                .take(1)
+                .map(|path| format!("{} is being written all the time", path.display())),
+        );
+        omitted.dedup();
+        if settings
+            .dismiss
+            .iter()
+            .any(|entry| entry == "mirror-omissions")
+        {
+            omitted.clear();
+        }
+        self.update(|own| own.omitted = omitted);
+        let mut index = scan.index;
+        if scope.is_whole() {
+            require_idle_dpkg()?;
+            let owners = index.owners().into_iter().map(|owner| owner.user.as_str());
+            let origin = Origin {
+                previous: &previous.system.unwrap_or_default(),
+                lacking: &state.lacking_packages,
+                own_logins: &retained.logins,
+                owners: BTreeSet::from_iter(owners),
+                dismissed: &settings.dismiss,
+            };
+            index.scope.system = Some(System::capture(store, &origin)?);
+        }
+        Ok(index)
+    }
+}
+
+fn require_idle_dpkg() -> Result<()> {
+    if dpkg::is_working()? {
+        return Err(Error::Installing);
+    }
+    Ok(())
+}

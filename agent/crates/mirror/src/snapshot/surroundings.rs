@@ -1,0 +1,126 @@
+//! What a scan of the whole server leaves out on this host, beyond the fixed list in `hosts_own.txt`.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use basic_os::host::listing::entries;
+use basic_os::host::mounts::Mounts;
+use basic_os::host::names::file_name;
+use basic_os::host::process::Process;
+use basic_os::paths::if_present;
+
+use super::{Retained, Scope};
+use crate::error::{Result, about};
+use crate::programs::{UNIT_DIRECTORY, is_packaged};
+use crate::system::dpkg::Files;
+
+/// A smaller file costs little to store again.
+const IN_USE_BYTES_MIN: u64 = 1 << 20;
+/// Without dpkg, nothing says which files in these are not a package's.
+const PACKAGE_TREES: &str = "/usr";
+
+/// What the scan must know about single files.
+#[derive(Default)]
+pub(crate) struct Surroundings {
+    pub(super) packaged: Files,
+    /// The large files outside the app's trees that a program has open for writing, such as those of another database.
+    pub(crate) in_use: BTreeSet<PathBuf>,
+}
+
+impl Surroundings {
+    /// Adds the trees that are left out to the scope's exclusions. The app's trees are never among them.
+    pub(super) fn exclude_from(scope: &mut Scope, retained: &Retained) -> Result<Self> {
+        let packaged = Files::read(&retained.packages)?;
+        let mut left_out = foreign_trees(packaged.as_ref())?;
+        left_out.extend(retained.paths.iter().cloned());
+        left_out.retain(|path| scope.contains(path) && !scope.is_apps(path));
+        scope.excluded.extend(left_out);
+
+        let mut in_use = BTreeSet::new();
+        for process in Process::all() {
+            // A process that has just ended has no descriptors.
+            for descriptor in process.descriptors().unwrap_or_default() {
+                let path = &descriptor.target;
+                let is_copied =
+                    path.is_absolute() && path.to_str().is_some() && scope.contains(path);
+                if !is_copied || !process.writes_to(&descriptor) {
+                    continue;
+                }
+                if process.appends_to(&descriptor) && is_named_as_log(path) {
+                    scope.excluded.insert(path.clone());
+                } else if !scope.is_apps(path) && is_large(path)? {
+                    scope.excluded.insert(path.clone());
+                    in_use.insert(path.clone());
+                }
+            }
+        }
+        Ok(Self {
+            packaged: packaged.unwrap_or_default(),
+            in_use,
+        })
+    }
+}
+
+/// The paths that are no part of the server: other mounts than disks, swap files, the directories of the host's packages,
+/// and the links by which systemd masks and names packages' units.
+pub(super) fn foreign_trees(packaged: Option<&Files>) -> Result<BTreeSet<PathBuf>> {
+    let mounts = Mounts::read().map_err(about("/proc"))?;
+    let mut trees = BTreeSet::from_iter(mounts.remote.into_iter().chain(mounts.diskless));
+    let swaps = if_present(fs::read_to_string("/proc/swaps")).map_err(about("/proc/swaps"))?;
+    let lines = swaps.iter().flat_map(|text| text.lines().skip(1));
+    trees.extend(lines.filter_map(|line| line.split_whitespace().next().map(PathBuf::from)));
+    match packaged {
+        Some(files) => trees.extend(files.hosts_trees.iter().cloned()),
+        None => trees.extend(
+            entries(PACKAGE_TREES.as_ref())
+                .into_iter()
+                .filter(|path| is_packaged(path)),
+        ),
+    }
+    let is_systemds = |link: &PathBuf| {
+        link.read_link()
+            .is_ok_and(|target| target == Path::new("/dev/null") || is_packaged(&target))
+    };
+    trees.extend(
+        entries(UNIT_DIRECTORY.as_ref())
+            .into_iter()
+            .filter(is_systemds),
+    );
+    Ok(trees)
+}
+
+fn is_large(path: &Path) -> Result<bool> {
+    let metadata = if_present(path.symlink_metadata()).map_err(about(path))?;
+    Ok(metadata.is_some_and(|found| found.is_file() && found.size() >= IN_USE_BYTES_MIN))
+}
+
+/// A program also appends to the journal of its data, so the file or its directory must have the word in its name. The
+/// numbered files of LevelDB and Kafka are data wherever they are.
+fn is_named_as_log(path: &Path) -> bool {
+    let has_word = |path: &Path| {
+        let mut words = file_name(path).split(|c: char| !c.is_ascii_alphabetic());
+        words.any(|word| matches!(word, "log" | "logs"))
+    };
+    let stem = file_name(path).split('.').next().unwrap_or_default();
+    !stem.bytes().all(|byte| byte.is_ascii_digit()) && path.ancestors().take(2).any(has_word)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_journal_of_data_is_not_taken_for_a_log() {
+        for (path, is_log) in [
+            ("/srv/shop/access_log", true),
+            ("/srv/shop/logs/web.txt", true),
+            ("/srv/shop/orders.jsonl", false),
+            ("/srv/blog/appendonly.aof", false),
+            ("/srv/kafka-logs/00000000.log", false),
+        ] {
+            assert_eq!(is_named_as_log(path.as_ref()), is_log, "{path}");
+        }
+    }
+}

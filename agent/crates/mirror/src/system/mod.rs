@@ -1,0 +1,82 @@
+//! The parts of a server that cannot be copied as files: its packages and its accounts. Everything here blocks.
+//!
+//! - `dpkg` reads what is installed, `packages` decides what to change, and `apt` does that. `repack` makes an archive of
+//!   a package that no source has.
+//! - `accounts` decides about users and groups, and `shadow` reads and changes them.
+
+mod accounts;
+pub mod apt;
+pub(crate) mod dpkg;
+mod packages;
+mod repack;
+pub(crate) mod shadow;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::accounts::{Accounts, Logins};
+pub use self::packages::{Installed, Packages, Work};
+use crate::error::Result;
+use crate::hosts_own;
+use crate::snapshot::{Blob, Store};
+
+/// Snapshots store this, and agents of different releases exchange it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct System {
+    pub packages: Packages,
+    pub(crate) accounts: Accounts,
+}
+
+/// What decides which parts of this host's system are the server's.
+pub(crate) struct Origin<'a> {
+    /// The system of the host's last snapshot.
+    pub(crate) previous: &'a System,
+    /// The packages of that snapshot that the host has yet to get.
+    pub(crate) lacking: &'a BTreeSet<String>,
+    pub(crate) own_logins: &'a Logins,
+    /// The users that own a file of the snapshot.
+    pub(crate) owners: BTreeSet<&'a str>,
+    /// `[app] dismiss`.
+    pub(crate) dismissed: &'a [String],
+}
+
+/// Whether a snapshot's system is read from this file.
+pub(crate) fn is_source(path: &Path) -> bool {
+    let mut files = shadow::FILES.into_iter().chain([dpkg::STATUS]);
+    path.ends_with(shadow::KEYS) || files.any(|file| path == Path::new(file))
+}
+
+impl System {
+    /// The caller holds the store's lock.
+    pub(crate) fn capture(store: &Store, origin: &Origin<'_>) -> Result<Self> {
+        let is_dismissed =
+            |kind: &str, name: &str| origin.dismissed.contains(&format!("{kind}:{name}"));
+        let mut packages = dpkg::installed()?;
+        packages.retain(|name, _| !hosts_own::has_package(name) && !is_dismissed("package", name));
+        repack::add_archives(store, &mut packages, &origin.previous.packages)?;
+        // A new writer that has not got a package yet must not have it removed from the other hosts.
+        for (name, package) in &origin.previous.packages {
+            if origin.lacking.contains(name) && !is_dismissed("package", name) {
+                packages.entry(name.clone()).or_insert(package.clone());
+            }
+        }
+        let mut accounts =
+            shadow::read()?.shared(&origin.previous.accounts, origin.own_logins, &origin.owners);
+        accounts
+            .users
+            .retain(|name, _| !is_dismissed("account", name));
+        Ok(Self { packages, accounts })
+    }
+
+    pub fn user_names(&self) -> impl Iterator<Item = &str> {
+        let logins = self.accounts.users.iter();
+        logins.filter_map(|(name, user)| user.can_log_in().then_some(name.as_str()))
+    }
+
+    pub(crate) fn blobs(&self) -> impl Iterator<Item = Blob> {
+        self.packages.values().filter_map(|package| package.archive)
+    }
+}
