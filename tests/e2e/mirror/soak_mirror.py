@@ -120,7 +120,7 @@ def test_a_broken_release_behind_the_web_servers_redirect_is_reported_and_not_co
     install_shop_with_servers(first)
     first.sh("""sed -i '/location/i location = / { return 302 /orders; }' \\
         /etc/nginx/sites-available/default; systemctl reload nginx""")
-    set_up(second, setup(second, set_up(first, setup(first, "--app-health /"))))
+    set_up(second, setup(second, token=set_up(first, setup(first, "--app-health /"))))
     wait_settled(cluster)
     wait(first.sh, "journalctl -u basic-agent | grep 'front page usually responds'")
 

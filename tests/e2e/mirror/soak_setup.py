@@ -36,16 +36,18 @@ def test_an_empty_host_becomes_the_server(hosts):
     first, second, third = cluster = hosts(3)
     install_gallery(first)
     install_local_package(first, "thumbnails")
+    first.write("/etc/systemd/system/snap-certbot-7.mount", "[Mount]\n")
     token = set_up(first, "basic-agent setup --yes")
     missing = re.findall(r"\((\w+)\.md\)", first.sh("cat /run/said"))
     assert missing == ["address", "backup", "alerts"]
 
-    assert "none was installed: thumbnails 1.0" in second.sh(f"! {setup(second, token=token)} 2>&1")
+    assert "snap install certbot" in second.sh(f"! {setup(second, token=token)} 2>&1")
     second.sh("test ! -e /etc/apache2")
-    first.sh("dpkg --purge thumbnails")
+    first.sh("rm /etc/systemd/system/snap-certbot-7.mount")
     for host in second, third:
         set_up(host, f"echo {token} | basic-agent setup - --yes")
         host.sh("test ! -e /usr/sbin/policy-rc.d; locale -a | grep de_DE; date | grep JST")
+        host.sh("dpkg --status thumbnails")
         assert "Start" not in host.sh("journalctl -u apache2")
         assert host.sh("systemctl show -P UnitFileState apache2") == "disabled\n"
     wait_settled(cluster, "state-not-replicated")
@@ -71,7 +73,7 @@ def test_a_server_with_a_database_is_reproduced_and_deployed(hosts):
     )
     first.sh("chmod +x /srv/shop/update")
     deploy = "--set deploy.update=/srv/shop/update --set deploy.user=root --set deploy.observe=1s"
-    set_up(second, setup(second, set_up(first, setup(first, deploy))))
+    set_up(second, setup(second, token=set_up(first, setup(first, deploy))))
     second.sh("grep 'max_connections = 123' /etc/postgresql/17/main/postgresql.conf")
     wait_settled(cluster)
 
@@ -150,7 +152,7 @@ def test_a_standby_site_follows_the_code_and_the_settings(hosts):
     install_local_package(first, "thumbnails")
     first.sh("echo v2 >/srv/shop/current/VERSION; sed -i s/first/second/ /etc/shop.env")
     wait_equal(both, "/srv/shop /etc/shop.env /etc/nginx")
-    wait(lambda: "lacks the package thumbnails" in findings(site, "host-differs"))
+    wait(site.sh, "dpkg --status thumbnails")
     assert "Start" not in site.sh("journalctl -u shop")
     first.destroy()
     site.sh("basic-agent backup promote")
@@ -178,10 +180,13 @@ def test_a_pool_of_php_gets_its_account_or_stays_on_the_writer(hosts):
     set_up(second, setup(second, token=token))
     second.sh("id blog")
     add_pool("wiki")
-    wait(lambda: "user 'wiki'" in findings(first, "mirror-failed"))
-    second.sh("php-fpm8.4 --test; useradd -r wiki")
-    first.sh("touch /srv/shop/again")
     wait_equal([first, second], "/etc/php")
+    second.sh("id wiki")
+    first.sh(
+        "sed s/wiki/unknown/ /etc/php/8.4/fpm/pool.d/wiki.conf >/etc/php/8.4/fpm/pool.d/z.conf"
+    )
+    wait(lambda: "user 'unknown'" in findings(first, "mirror-failed"))
+    second.sh("php-fpm8.4 --test")
 
 
 def test_an_interrupted_set_up_resumes_and_follows_caddy_and_a_renewal(hosts):
@@ -242,7 +247,7 @@ def test_an_edit_of_a_shared_file_travels_and_a_broken_restart_withholds_nothing
     install_shop_with_servers(first)
     first.write("/etc/nginx/conf.d/other.conf", "server { listen 81; return 200 other; }\n")
     first.sh("systemctl reload nginx")
-    set_up(second, setup(second, set_up(first, setup(first))))
+    set_up(second, setup(second, token=set_up(first, setup(first))))
     wait_settled(cluster)
     first.sh("sed s/first/second/ /etc/shop.env >/run/new.env")
     first.sh("basic-agent config set agent/app.env /run/new.env")

@@ -40,7 +40,7 @@ put /home/deploy/bin/release 'git pull' 755; put /home/deploy/.ssh/id_deploy 'ma
 put /home/deploy/.ssh/authorized_keys 'ssh-ed25519 deploy' 600; chown -R deploy: /home/deploy
 put /root/.ssh/authorized_keys 'ssh-ed25519 team
 ssh-ed25519 leaving' 600
-useradd -m -s /bin/bash leaving
+useradd -m -s /bin/bash leaving; systemctl enable --now cron
 put /usr/local/share/fonts/invoice.ttf font
 put /usr/lib/python3/dist-packages/built_by_hand.py 'VERSION = 1'
 put /opt/converter/convert '#!/bin/sh' 755
@@ -62,8 +62,18 @@ echo 'deploy:$6$salt$second' | chpasswd -e
 put /etc/systemd/system/report.timer '[Timer]
 OnCalendar=weekly'
 put /data/exports/january.csv a,b
+echo '* * * * * date +\\%H\\%M >>/var/tmp/cron-runs' | crontab -
 """
-PLACES = ["/etc", "/opt", "/root", "/home/deploy", "/usr/local/bin", "/usr/lib", "/var/lib", "/data"]
+PLACES = [
+    "/etc",
+    "/opt",
+    "/root",
+    "/home/deploy",
+    "/usr/local/bin",
+    "/usr/lib",
+    "/var/lib",
+    "/data",
+]
 
 
 def make_repository(host):

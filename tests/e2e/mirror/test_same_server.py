@@ -9,6 +9,7 @@ import pytest
 
 from harness.steps.systemd import set_up, wait_writer
 from harness.support import holds, parallel, wait
+from harness.together.polling import until
 from mirror import team
 from mirror.servers import (
     STORAGE,
@@ -22,12 +23,13 @@ from mirror.servers import (
 )
 
 SEEDS = os.environ.get("DATABASE_SEEDS", "1").split(",")
+CRON_TIMEOUT = 130
 # It names no program, and is independent of the agent's own list.
 MAY_DIFFER = """/etc/hostname /etc/hosts /etc/machine-id /etc/resolv.conf /etc/mtab /etc/.*
 /etc/ld.so.cache /etc/passwd* /etc/shadow* /etc/group* /etc/gshadow* /etc/subuid* /etc/subgid*
 /var/tmp/* /var/cache/* /var/log/journal/* /var/log/?tmp /var/log/lastlog /var/lib/systemd/*
 /var/lib/dbus/* /var/lib/apt/* /var/lib/dpkg/* /var/.* */__pycache__/* *basic-agent*
-/etc/systemd/system/*.wants/* */authorized_keys""".split()
+/etc/systemd/system/*.wants/* */authorized_keys /var/spool/cron/crontabs/*""".split()
 DESCRIBE = """
 import grp, hashlib, json, os, pwd, subprocess, sys
 def describe(path):
@@ -97,6 +99,11 @@ def root_keys(host):
     return set(host.sh("cut -d' ' -f2 /root/.ssh/authorized_keys").split())
 
 
+def cron_runs(host):
+    """The minutes in which root's crontab line has run there."""
+    return host.sh("cat /var/tmp/cron-runs 2>/dev/null || true").split()
+
+
 def snapshot(host):
     return json.loads(host.sh(f"cat {STORE}/state.json"))["history"][0]["index"]
 
@@ -128,6 +135,9 @@ def test_the_successor_is_the_same_server_and_its_own_host(hosts, seed):
     wait_settled([first, *others], "state-not-replicated")
     idle = snapshot(first)
     holds(lambda: snapshot(first) == idle, 12)
+    earlier = cron_runs(first)
+    assert until(lambda: cron_runs(first) != earlier, CRON_TIMEOUT, 1)
+    holds(lambda: cron_runs(second) + cron_runs(third) == [], 2)
 
     first.destroy()
     writer = wait_writer(others, "shop")
@@ -153,3 +163,5 @@ def test_the_successor_is_the_same_server_and_its_own_host(hosts, seed):
     for host in others:
         wait(host.sh, "grep v1 /srv/shop/current/VERSION; cat /data/invoice /data/receipt")
         host.sh("! id editor")
+    assert until(lambda: cron_runs(writer), CRON_TIMEOUT, 1)
+    assert cron_runs(standby) == []

@@ -46,7 +46,7 @@ pub(super) struct SetupArgs {
     #[arg(long, requires_all = ["detect", "service"], value_name = "MODE", value_parser = Passthrough::parse)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "passthrough")]
     public: Option<Passthrough>,
-    /// With --detect and --service, keep the other hosts' code and settings equal to the writer's. The app then runs only
+    /// With --detect and --service, keep the other hosts' files, packages and accounts equal to the writer's. The app then runs only
     /// on the writer, unless --run-on says otherwise. `join` follows the cluster.
     #[arg(long, requires_all = ["detect", "service"])]
     mirror: bool,

@@ -15,6 +15,7 @@ mod config;
 mod configure;
 mod containers;
 mod credentials;
+mod cron_gate;
 mod data;
 mod database;
 mod deploy;
@@ -145,6 +146,9 @@ enum Command {
     /// Change this host's files for the agent's mirror.
     #[command(hide = true)]
     MirrorHelper { request: std::path::PathBuf },
+    /// Succeed if cron may start a command on this host.
+    #[command(hide = true)]
+    CronGate,
     /// Carry out a change of the settings for this host's agent.
     #[command(hide = true)]
     ApplySettings {
@@ -157,7 +161,7 @@ enum Command {
     /// Protect this server; with a token, make an empty host the same server.
     ///
     /// On the server, it is `init --detect --service --public --mirror`. With `-` or with --recover,
-    /// it first installs the server's packages, creates its accounts, and copies its code and its settings.
+    /// it first installs the server's packages, creates its accounts, and copies its files.
     #[command(mut_args(help::only_usual_flags), after_help = help::SETUP_EXAMPLE)]
     Setup(setup::Setup),
     /// Set up the first node of a cluster and print a join token; --detect finds the settings, and --recover
@@ -212,7 +216,7 @@ enum Command {
     /// It needs a majority of the nodes, and never overrides their vote. The present writer first completes the continuous
     /// backup. Exit code 1 if the node has not become the writer.
     Handover(handover::Handover),
-    /// Give all hosts this host's code and settings, or earlier ones.
+    /// Give all hosts this host's files, packages and accounts, or the app's earlier code and settings.
     Mirror(mirror::Mirror),
     /// Inspect and repair the app's replicated directories.
     Directories(directories::Directories),
@@ -350,6 +354,7 @@ impl Cli {
                 .map_err(|error| CliError::Agent(error.into())),
             Command::MirrorHelper { request } => basic_agent_mirror::node::helper::serve(&request)
                 .map_err(|error| CliError::Agent(error.into())),
+            Command::CronGate => cron_gate::execute(&environment),
             Command::Mirror(mirror) => mirror.execute(&environment, output),
             Command::TryServer { config } => installed::try_server(config),
             Command::ApplySettings { data_dir, id } => Ok(

@@ -19,7 +19,7 @@ pub(super) struct Mirror {
     /// List the snapshots that this host keeps.
     #[arg(long, conflicts_with = "rollback")]
     list: bool,
-    /// Give all hosts an earlier snapshot, and restart the app. The data stays as it is [default: the one before the
+    /// Give all hosts the app's trees of an earlier snapshot, and restart the app. The data stays as it is [default: the one before the
     /// last change]
     #[arg(long, value_name = "SNAPSHOT")]
     rollback: Option<Option<String>>,

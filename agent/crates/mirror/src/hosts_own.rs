@@ -90,7 +90,7 @@ mod tests {
             "/usr/lib/modules/6.12.0/modules.dep",
             "/var/lib/dpkg/status",
             "/var/snap/certbot/7",
-            "/var/spool/cron/crontabs/root",
+            "/var/spool/postfix/deferred",
         ] {
             assert!(is_hosts(path), "{path}");
         }
@@ -111,6 +111,7 @@ mod tests {
             "/home/ann/.ssh/id_deploy",
             "/usr/lib/php/20240924/built_by_hand.so",
             "/var/lib/dpkg/alternatives/editor",
+            "/var/spool/cron/crontabs/root",
         ] {
             assert!(!is_hosts(path), "{path}");
         }

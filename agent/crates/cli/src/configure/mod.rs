@@ -43,7 +43,7 @@ pub(super) struct Configure {
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "passthrough")]
     #[arg(long, conflicts_with_all = ["set", "add", "unset", "copy", "local"])]
     public: Option<Passthrough>,
-    /// Turn the mirror on, and give all hosts this host's code and settings. Run it on the host whose files are right.
+    /// Turn the mirror on, and give all hosts this host's files, packages and accounts. Run it on the host whose files are right.
     #[arg(long, conflicts_with_all = ["set", "add", "unset", "copy", "local", "public"])]
     mirror: bool,
     /// Replicate another database server, which has this port, address or URL on this host. Run it on the writer, whose

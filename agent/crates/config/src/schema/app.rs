@@ -269,13 +269,13 @@ pub(crate) static DISMISS: Key<Vec<Text>> = Key::new(
 pub(crate) static MIRROR: Key<bool> = Key::new(
     id("mirror"),
     Initial::Default("false"),
-    "Copy the writer's code and settings to the other hosts whenever they change. `--mirror` sets it.",
+    "Copy the writer's files, packages and accounts to the other hosts whenever they change. `--mirror` sets it.",
 );
 
 pub(crate) static MIRROR_PATHS: Key<Vec<Text>> = Key::new(
     id("mirror_paths"),
     Initial::Default(""),
-    "Further files and directories for the mirror, which no unit and no site names.",
+    "Further files and directories that count as the app's trees in the mirror, which no unit and no site names.",
 );
 
 pub(crate) static CONTAINER: Key<ServiceName> = super::compose::container(

@@ -243,6 +243,12 @@ fn text(path: &str) -> Result<Option<String>> {
     Ok(content.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
 }
 
+/// The distribution with its release, and the architecture. Only equal hosts can use each other's packages and system files.
+pub(crate) fn platform() -> Result<String> {
+    let system = release(&text("/etc/os-release")?.unwrap_or_default());
+    Ok(format!("{system} {}", std::env::consts::ARCH))
+}
+
 /// A point release such as RHEL's 9.4 is the same system as 9.3.
 fn release(os_release: &str) -> String {
     let value = |name| {

@@ -26,6 +26,7 @@ use tracing::{debug, warn};
 
 pub use self::description::Description;
 use self::description::Places;
+pub(crate) use self::description::platform;
 pub use self::differences::{Difference, DifferenceKind, Item};
 pub use self::packages::{Package, Role, series};
 use crate::error::Result;

@@ -9,6 +9,7 @@ use basic_os::host::names::{file_name, has_whole};
 use basic_os::host::process::Process;
 
 use super::files::small_text;
+use crate::system::cron;
 
 const SPOOLS: [&str; 2] = ["/var/spool/cron/crontabs", "/var/spool/cron"];
 /// The directories whose scripts root runs through run-parts or anacron.
@@ -47,10 +48,10 @@ pub struct Task {
     pub command: String,
 }
 
-/// All lines that this user can read, unless no cron daemon runs or would at the next boot.
+/// All lines that this user can read, unless no cron daemon runs or would at the next boot, or the lines run only on the writer.
 pub fn all() -> Vec<Line> {
     let is_enabled = !matching("/etc/systemd/system/*.wants/cron*.service".as_ref()).is_empty();
-    if !is_enabled && !Process::all().iter().any(is_cron) {
+    if !is_enabled && !Process::all().iter().any(is_cron) || cron::has_gate() {
         return Vec::new();
     }
     let is_cronie = is_cronie();
@@ -93,6 +94,7 @@ pub fn all() -> Vec<Line> {
 /// Ends `validity` when [`all`] may have other lines.
 pub(crate) fn follow(validity: &mut basic_os::host::signals::Validity) {
     validity.follow_path("/etc/crontab".as_ref());
+    validity.follow_path(cron::PAM_FILE.as_ref());
     let periodic = PERIODS
         .iter()
         .chain(&["d"])

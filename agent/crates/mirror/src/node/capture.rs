@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::Mirror;
 use crate::error::{Error, Result};
 use crate::snapshot::{self, Contents, Index, Retained, Scope, State};
-use crate::system::{Origin, System, dpkg};
+use crate::system::{Origin, System, cron, dpkg};
 
 /// How much of the host a snapshot has.
 #[derive(Clone, Copy, PartialEq)]
@@ -19,6 +19,7 @@ impl Mirror {
     /// An app that runs on all nodes writes on each of them, and its hosts get no files while it serves.
     pub(super) fn may_be_whole(&self) -> bool {
         !self.runs_on_all()
+            && self.own.borrow().accepts_whole
             && self
                 .reports
                 .all()
@@ -41,9 +42,10 @@ impl Mirror {
             Scope::find(store, &settings, self.compose.as_ref(), previous.as_ref())?;
         let was_whole = state.current().is_some_and(|head| head.trees.is_some());
         let begins = (extent == Extent::Widest || state.history.is_empty()) && self.may_be_whole();
+        let uses_cron = cron::is_used();
         let retained = Retained::of_writer(store)?;
         if was_whole && !self.runs_on_all() || begins {
-            scope.widen();
+            scope.widen(uses_cron);
             // What could not be one of the app's trees is copied with the rest.
             omitted.clear();
             require_idle_dpkg()?;
@@ -78,12 +80,19 @@ impl Mirror {
         if scope.is_whole() {
             require_idle_dpkg()?;
             let owners = index.owners().into_iter().map(|owner| owner.user.as_str());
+            let of_stores = settings
+                .stores
+                .values()
+                .filter_map(|store| store.package.as_ref());
+            let mut dismissed = Vec::from_iter(of_stores.map(|name| format!("package:{name}")));
+            dismissed.extend(settings.dismiss.iter().cloned());
             let origin = Origin {
                 previous: &previous.system.unwrap_or_default(),
                 lacking: &state.lacking_packages,
                 own_logins: &retained.logins,
                 owners: BTreeSet::from_iter(owners),
-                dismissed: &settings.dismiss,
+                uses_cron,
+                dismissed: &dismissed,
             };
             index.scope.system = Some(System::capture(store, &origin)?);
         }

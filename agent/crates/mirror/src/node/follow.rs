@@ -236,7 +236,7 @@ impl Mirror {
     /// How this host's files differ from a stored index.
     pub(super) async fn differences(self: &Arc<Self>, index: Blob) -> Result<Listing> {
         self.locked(move |this| {
-            let mut target = Index::read(&this.store, index)?;
+            let mut target = Index::read(&this.store, index)?.into_fitting()?;
             let protected = snapshot::protected(&this.settings());
             let retained = Retained::beside(&this.store, &target)?;
             let scope = target.scope.clone();

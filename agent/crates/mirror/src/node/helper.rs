@@ -17,6 +17,7 @@ use crate::error::{Error, Result, about, run};
 use crate::programs::UNIT_DIRECTORY;
 use crate::snapshot::{self, Blob, Head, Scope, Store};
 use crate::system::apt::{self, Others};
+use crate::system::cron;
 use crate::validation;
 
 /// `pam_motd` shows it at each login.
@@ -48,6 +49,8 @@ pub(crate) enum Request {
         index: Blob,
         protected: BTreeSet<PathBuf>,
     },
+    /// Lets cron start commands only while this host is the writer.
+    GateCron,
     /// Says at each login which node is the writer, or stops that.
     Notice { writer: Option<String> },
 }
@@ -137,6 +140,7 @@ fn perform(request: Request) -> Result<()> {
             snapshot::install_packages(&store, index, &protected, Others::AreInstalled, None)
                 .and(apt::allow_services())
         }
+        Request::GateCron => cron::add_gate(),
         Request::Notice {
             writer: Some(writer),
         } => {

@@ -87,7 +87,7 @@ impl Mirror {
             parts,
             store: Store::of_host(),
             own: watch::Sender::new(Report {
-                accepts_whole: true,
+                accepts_whole: system::apt::is_present(),
                 ..Report::default()
             }),
             scope: Mutex::default(),

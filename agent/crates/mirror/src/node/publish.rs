@@ -7,11 +7,12 @@ use basic_agent_types::candidacy::ConditionKind;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::Mirror;
 use super::capture::Extent;
 use super::report::Role;
+use super::{Mirror, helper};
 use crate::error::{Error, Result};
 use crate::snapshot::{Blob, Head, Index, Retained, State};
+use crate::system::cron;
 
 /// How long the health checks get to notice that a change has broken the site.
 pub(super) const OBSERVATION: Duration = Duration::from_secs(8);
@@ -195,6 +196,10 @@ impl Mirror {
     /// Publishes a snapshot of the files that this host has already.
     pub(super) async fn record(self: &Arc<Self>, head: Head) -> Result<()> {
         info!(snapshot = head.id(), "publishing a snapshot of the mirror");
+        // The next writer will run this host's crontab lines.
+        if head.trees.is_some() && cron::is_used() && !cron::has_gate() {
+            self.ask_helper(helper::Request::GateCron).await?;
+        }
         self.locked(|this| {
             if head.trees.is_some() {
                 Retained::of_writer(&this.store)?.write(&this.store)?;

@@ -41,7 +41,7 @@ pub(super) struct Report {
     pub(super) relay_failure: Option<String>,
     /// Why it lacks some of the snapshot's packages.
     pub(super) package_failure: Option<String>,
-    /// Its agent can install a snapshot of the whole server. That of 0.2.0 cannot.
+    /// It can install a snapshot of the whole server. That needs apt, and a later agent than 0.2.0.
     pub(super) accepts_whole: bool,
     /// Its snapshots have only the app's trees, although an operator could extend them to the whole server.
     pub(super) can_widen: bool,

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::error::{Error, Result, about};
 use crate::programs::normalized;
-use crate::system::{dpkg, shadow};
+use crate::system::{cron, dpkg, shadow};
 
 /// The kernel follows no more links in one path.
 const LINKS_MAX: usize = 40;
@@ -50,15 +50,16 @@ pub(crate) fn install(
 ) -> Result<()> {
     let _lock = store.lock()?;
     let mut state = store.state()?;
-    let mut target = Index::read(store, head.index)?;
+    let target = Index::read(store, head.index)?;
     let retained = Retained::beside(store, &target)?;
     let base = match state.base_of(head) {
         Some(base) if store.has(base.index)? => Some(Index::read(store, base.index)?),
         _ => None,
     };
     // The accounts come first, because they own the files.
-    let follow_accounts = accounts_step(store, base.as_ref(), &target, &retained)?;
+    let follow_accounts = prepare_system(store, base.as_ref(), &target, &retained)?;
     follow_accounts()?;
+    let mut target = target.into_fitting()?;
     let local = scan_beside(store, &mut target, protected, &retained, &|_| {})?.index;
     let is_ordered = state.is_equalized_by(head);
     let own = own_changes(&state, head, base.as_ref(), &target);
@@ -122,8 +123,9 @@ pub(crate) fn install(
     store.advance(state, head.clone())
 }
 
-/// Records what the host keeps, and returns what gives it the accounts of `target`.
-fn accounts_step<'a>(
+/// Records what the host keeps, and keeps its cron from running the lines that are to come. Returns what gives it the
+/// accounts of `target`.
+fn prepare_system<'a>(
     store: &Store,
     base: Option<&Index>,
     target: &Index,
@@ -132,8 +134,11 @@ fn accounts_step<'a>(
     let accounts_of = |index: &Index| Some(index.scope.system.as_ref()?.accounts.clone());
     let before = base.and_then(accounts_of).unwrap_or_default();
     let wanted = accounts_of(target);
-    if wanted.is_some() {
+    if let Some(system) = &target.scope.system {
         retained.write(store)?;
+        if system.uses_cron {
+            cron::add_gate()?;
+        }
     }
     Ok(move || match &wanted {
         Some(wanted) => shadow::follow(&before, wanted, &retained.logins),
@@ -150,10 +155,12 @@ fn own_changes(state: &State, head: &Head, base: Option<&Index>, target: &Index)
     let is_new = base.is_none_or(|base| target.scope.is_whole() && !base.scope.is_whole());
     if is_mixed || is_new || state.is_wholly_equalized_by(head) {
         OwnChanges::Replace
-    } else if state.is_equalized_by(head) {
+    } else if !state.is_equalized_by(head) {
+        OwnChanges::Keep
+    } else if target.scope.is_whole() {
         OwnChanges::ReplaceInTrees
     } else {
-        OwnChanges::Keep
+        OwnChanges::Replace
     }
 }
 
@@ -184,7 +191,7 @@ pub fn overlay(store: &Store, index: Blob, how: Overlay) -> Result<()> {
     let _lock = store.lock()?;
     let mut target = Index::read(store, index)?;
     let retained = Retained::beside(store, &target)?;
-    let follow_accounts = accounts_step(store, None, &target, &retained)?;
+    let follow_accounts = prepare_system(store, None, &target, &retained)?;
     follow_accounts()?;
     let local = scan_beside(store, &mut target, &BTreeSet::new(), &retained, &|_| {})?.index;
     let mut changes = merge::changes(&Entries::default(), &local, &target, OwnChanges::Replace);

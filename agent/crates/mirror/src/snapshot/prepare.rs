@@ -19,11 +19,9 @@ use crate::system::apt::{self, Others};
 
 /// What this host must do for the packages of a snapshot. The caller holds the store's lock.
 pub fn package_work(store: &Store, index: Blob) -> Result<Work> {
-    let Some(wanted) = Index::scope_of(store, index)?
-        .system
-        .filter(|_| apt::is_present())
-    else {
-        return Ok(Work::default());
+    let wanted = match Index::scope_of(store, index)?.system {
+        Some(system) if system.fits_host()? => system,
+        _ => return Ok(Work::default()),
     };
     let base = match store.state()?.current() {
         Some(head) if store.has(head.index)? => Index::scope_of(store, head.index)?.system,

@@ -88,8 +88,7 @@ impl Retained {
     /// Replaces each directory that the server has too by its entries.
     fn narrow(&mut self, target: &Index) -> Result<()> {
         let packaged = Files::read(&self.packages)?;
-        let foreign = surroundings::foreign_trees(packaged.as_ref())?;
-        let packaged = packaged.unwrap_or_default();
+        let foreign = surroundings::foreign_trees(&packaged)?;
         let mut pending = Vec::from_iter(std::mem::take(&mut self.paths));
         while let Some(path) = pending.pop() {
             if foreign.contains(&path) || !target.scope.admits(&path) || target.scope.is_apps(&path)

@@ -22,7 +22,6 @@ use super::entry::{Content, Entry, Name};
 use super::surroundings::Surroundings;
 use super::{Batch, Blob, Digest, Index, Owner, Retained, Scope, Store, disk, is_output};
 use crate::error::{Error, Result, about};
-use crate::system::dpkg::Files;
 
 /// The files of a database server are of no use without that server's own replication.
 const SERVER_MARKERS: [&str; 2] = ["PG_VERSION", "ibdata1"];
@@ -92,7 +91,7 @@ pub(crate) fn scan_host(
     if scope.is_whole() {
         surroundings = Surroundings::exclude_from(&mut scope, retained)?;
     }
-    let parents = scanner.add_trees(&mut scope, &surroundings.packaged, watch)?;
+    let parents = scanner.add_trees(&mut scope, &surroundings, watch)?;
     scanner.add_parents(&scope, &parents)?;
     scanner.batch.commit()?;
     if !scope.is_transient && contents == Contents::Stored {
@@ -168,9 +167,10 @@ impl<'a> Scanner<'a> {
     fn add_trees(
         &mut self,
         scope: &mut Scope,
-        packaged: &Files,
+        surroundings: &Surroundings,
         watch: &dyn Fn(&Path),
     ) -> Result<BTreeSet<PathBuf>> {
+        let packaged = &surroundings.packaged;
         let mut pending = Vec::from_iter(scope.is_whole().then(|| PathBuf::from("/")));
         for root in scope.roots.iter().filter(|root| scope.admits(root)) {
             let above = directory_of(root);
@@ -189,7 +189,9 @@ impl<'a> Scanner<'a> {
             let Some(directory) = disk::open_directory(&path)? else {
                 continue;
             };
-            let Some(children) = self.list(&directory)? else {
+            // Nobody misses the data of a server that no longer runs.
+            let is_missed = is_apps || surroundings.working_directories.contains(&path);
+            let Some(children) = self.list(&directory, is_missed)? else {
                 // A scope is stored as JSON, which has only UTF-8.
                 if path.to_str().is_none() {
                     return Err(Error::Forbidden(path));
@@ -249,8 +251,8 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// Returns `None` if the directory is left out.
-    fn list(&mut self, directory: &Directory) -> Result<Option<Vec<DirEntry>>> {
+    /// Returns `None` if the directory is left out, and reports that if it `is_missed`.
+    fn list(&mut self, directory: &Directory, is_missed: bool) -> Result<Option<Vec<DirEntry>>> {
         let path = directory.path();
         let entries = if_present(fs::read_dir(directory.pinned())).map_err(about(path))?;
         let entries: io::Result<Vec<_>> = entries.into_iter().flatten().collect();
@@ -270,7 +272,9 @@ impl<'a> Scanner<'a> {
         } else {
             return Ok(Some(entries));
         };
-        self.omit(path, reason);
+        if is_missed {
+            self.omit(path, reason);
+        }
         Ok(None)
     }
 

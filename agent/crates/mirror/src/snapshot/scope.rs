@@ -8,12 +8,12 @@ use basic_agent_site::server::WebServer;
 use serde::{Deserialize, Serialize};
 
 use crate::hosts_own;
-use crate::system::System;
+use crate::system::{System, cron};
 
 /// The name under which a file is written. It is fixed, so that crashes leave at most one in a directory, and the next attempt removes that.
 pub(super) const TEMPORARY: &str = ".basic-agent-mirror";
 /// These have the files of both the host and the server, so none can be a tree of the app.
-const MIXED_DIRECTORIES: [&str; 7] = [
+const MIXED_DIRECTORIES: [&str; 9] = [
     "/",
     "/etc",
     "/etc/systemd",
@@ -21,6 +21,8 @@ const MIXED_DIRECTORIES: [&str; 7] = [
     "/home",
     "/root",
     "/var",
+    "/var/spool",
+    "/var/spool/cron",
 ];
 /// People's logins, if one of the app's trees is a home directory.
 const LOGIN_NAMES: [&str; 4] = [".ssh", ".bash_history", ".lesshst", ".viminfo"];
@@ -119,6 +121,7 @@ impl Scope {
 pub(super) fn is_hosts(root: &Path) -> bool {
     MIXED_DIRECTORIES.iter().any(|path| root == Path::new(path))
         || root.ancestors().any(hosts_own::has_path)
+        || cron::has_path(root)
         || root
             .iter()
             .any(|name| name == ".ssh" || name.to_string_lossy().starts_with("basic-agent"))

@@ -14,17 +14,18 @@ use basic_os::paths::if_present;
 use super::{Retained, Scope};
 use crate::error::{Result, about};
 use crate::programs::{UNIT_DIRECTORY, is_packaged};
+use crate::system::cron;
 use crate::system::dpkg::Files;
 
 /// A smaller file costs little to store again.
 const IN_USE_BYTES_MIN: u64 = 1 << 20;
-/// Without dpkg, nothing says which files in these are not a package's.
-const PACKAGE_TREES: &str = "/usr";
 
 /// What the scan must know about single files.
 #[derive(Default)]
 pub(crate) struct Surroundings {
     pub(super) packaged: Files,
+    /// Those of all processes. A database server works in its data directory.
+    pub(super) working_directories: BTreeSet<PathBuf>,
     /// The large files outside the app's trees that a program has open for writing, such as those of another database.
     pub(crate) in_use: BTreeSet<PathBuf>,
 }
@@ -33,13 +34,19 @@ impl Surroundings {
     /// Adds the trees that are left out to the scope's exclusions. The app's trees are never among them.
     pub(super) fn exclude_from(scope: &mut Scope, retained: &Retained) -> Result<Self> {
         let packaged = Files::read(&retained.packages)?;
-        let mut left_out = foreign_trees(packaged.as_ref())?;
+        let mut left_out = foreign_trees(&packaged)?;
         left_out.extend(retained.paths.iter().cloned());
         left_out.retain(|path| scope.contains(path) && !scope.is_apps(path));
         scope.excluded.extend(left_out);
+        let uses_cron = scope.system.as_ref().is_some_and(|system| system.uses_cron);
+        scope
+            .excluded
+            .extend(cron::hosts_own(uses_cron).map(Path::to_owned));
 
         let mut in_use = BTreeSet::new();
+        let mut working_directories = BTreeSet::new();
         for process in Process::all() {
+            working_directories.extend(process.directory());
             // A process that has just ended has no descriptors.
             for descriptor in process.descriptors().unwrap_or_default() {
                 let path = &descriptor.target;
@@ -57,7 +64,8 @@ impl Surroundings {
             }
         }
         Ok(Self {
-            packaged: packaged.unwrap_or_default(),
+            packaged,
+            working_directories,
             in_use,
         })
     }
@@ -65,20 +73,13 @@ impl Surroundings {
 
 /// The paths that are no part of the server: other mounts than disks, swap files, the directories of the host's packages,
 /// and the links by which systemd masks and names packages' units.
-pub(super) fn foreign_trees(packaged: Option<&Files>) -> Result<BTreeSet<PathBuf>> {
+pub(super) fn foreign_trees(packaged: &Files) -> Result<BTreeSet<PathBuf>> {
     let mounts = Mounts::read().map_err(about("/proc"))?;
     let mut trees = BTreeSet::from_iter(mounts.remote.into_iter().chain(mounts.diskless));
     let swaps = if_present(fs::read_to_string("/proc/swaps")).map_err(about("/proc/swaps"))?;
     let lines = swaps.iter().flat_map(|text| text.lines().skip(1));
     trees.extend(lines.filter_map(|line| line.split_whitespace().next().map(PathBuf::from)));
-    match packaged {
-        Some(files) => trees.extend(files.hosts_trees.iter().cloned()),
-        None => trees.extend(
-            entries(PACKAGE_TREES.as_ref())
-                .into_iter()
-                .filter(|path| is_packaged(path)),
-        ),
-    }
+    trees.extend(packaged.hosts_trees.iter().cloned());
     let is_systemds = |link: &PathBuf| {
         link.read_link()
             .is_ok_and(|target| target == Path::new("/dev/null") || is_packaged(&target))

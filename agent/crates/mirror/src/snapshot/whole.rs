@@ -20,9 +20,9 @@ const LARGEST_NAMED: usize = 8;
 const GROUP_DEPTH: usize = 3;
 
 impl Scope {
-    /// Extends it from the app's trees to the whole server. The caller fills the system in.
-    pub(crate) fn widen(&mut self) {
-        self.system = Some(System::default());
+    /// Extends it from the app's trees to the whole server. The caller completes the system.
+    pub(crate) fn widen(&mut self, uses_cron: bool) {
+        self.system = Some(System::with_cron(uses_cron));
         // With a directory of its own, journald would begin to store its log on the disk.
         let is_shared =
             |path: &PathBuf| !matches!(file_name(path), "" | "journal" | "private" | "basic-agent");
@@ -68,6 +68,15 @@ impl Index {
         self.entries
             .retain(|path, _| scope.contains(path) || scope.leads_through(path));
         self
+    }
+
+    /// Only the app's trees if this host has another release of its system than the writer.
+    pub(crate) fn into_fitting(self) -> Result<Self> {
+        let system = self.scope.system.as_ref();
+        if system.map_or(Ok(true), System::fits_host)? {
+            return Ok(self);
+        }
+        Ok(self.into_trees())
     }
 
     /// It is equal for snapshots that differ only outside the app's trees.

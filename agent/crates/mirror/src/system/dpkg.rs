@@ -40,7 +40,7 @@ pub(crate) struct Files {
     pub(crate) hosts_trees: BTreeSet<PathBuf>,
 }
 
-/// All packages and snaps, also the host's own. A host without dpkg has no packages here.
+/// All packages and snaps, also the host's own.
 pub(crate) fn installed() -> Result<Packages> {
     let mut packages = parse(&text(STATUS)?, &text(APT_STATES)?);
     let units = paths::names(UNIT_DIRECTORY).map_err(about(UNIT_DIRECTORY))?;
@@ -65,12 +65,12 @@ pub(crate) fn is_working() -> Result<bool> {
     Ok(age.is_ok_and(|age| age < JOURNAL_AGE_MAX))
 }
 
-/// The packages that have one of these units. The settings of a database server are the site's, and systemd's directories
-/// hold every other unit, so those packages are left out.
+/// The packages that have one of these units. The settings of a database server are the site's, and the directories of
+/// cron and systemd hold the team's lines and units, so those packages are left out.
 pub(crate) fn providers(units: &BTreeSet<String>) -> Result<BTreeSet<String>> {
     let status = text(STATUS)?;
     let databases = stanzas(&status).filter(|stanza| stanza.section() == "database");
-    let excepted = BTreeSet::from_iter(databases.map(Stanza::name).chain(["systemd"]));
+    let excepted = BTreeSet::from_iter(databases.map(Stanza::name).chain(["cron", "systemd"]));
     let mut found = BTreeSet::new();
     each_list(|package, list| {
         let is_wanted = |path: &Path| {
@@ -87,11 +87,8 @@ pub(crate) fn providers(units: &BTreeSet<String>) -> Result<BTreeSet<String>> {
 }
 
 impl Files {
-    /// `None` without dpkg. `own` are further packages that belong to this host.
-    pub(crate) fn read(own: &BTreeSet<String>) -> Result<Option<Self>> {
-        if !Path::new(STATUS).try_exists().map_err(about(STATUS))? {
-            return Ok(None);
-        }
+    /// `own` are further packages that belong to this host.
+    pub(crate) fn read(own: &BTreeSet<String>) -> Result<Self> {
         let mut files = Self::default();
         let mut shared = BTreeSet::new();
         each_list(|package, list| {
@@ -103,7 +100,7 @@ impl Files {
         files.add(diversions.as_bytes(), false, &mut shared);
         files.hosts_trees.retain(|tree| !shared.contains(tree));
         files.hashes.sort_unstable();
-        Ok(Some(files))
+        Ok(files)
     }
 
     pub(crate) fn has(&self, path: &Path) -> bool {

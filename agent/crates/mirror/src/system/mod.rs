@@ -3,9 +3,11 @@
 //! - `dpkg` reads what is installed, `packages` decides what to change, and `apt` does that. `repack` makes an archive of
 //!   a package that no source has.
 //! - `accounts` decides about users and groups, and `shadow` reads and changes them.
+//! - `cron` keeps the crontabs, which are copied as files, from running on a standby.
 
 mod accounts;
 pub mod apt;
+pub mod cron;
 pub(crate) mod dpkg;
 mod packages;
 mod repack;
@@ -18,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::accounts::{Accounts, Logins};
 pub use self::packages::{Installed, Packages, Work};
+use crate::comparison::platform;
 use crate::error::Result;
 use crate::hosts_own;
 use crate::snapshot::{Blob, Store};
@@ -26,8 +29,12 @@ use crate::snapshot::{Blob, Store};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct System {
+    /// Such as `debian 13 x86_64`.
+    platform: String,
     pub packages: Packages,
     pub(crate) accounts: Accounts,
+    /// The server's cron runs, so the snapshot has its crontabs.
+    pub uses_cron: bool,
 }
 
 /// What decides which parts of this host's system are the server's.
@@ -39,7 +46,8 @@ pub(crate) struct Origin<'a> {
     pub(crate) own_logins: &'a Logins,
     /// The users that own a file of the snapshot.
     pub(crate) owners: BTreeSet<&'a str>,
-    /// `[app] dismiss`.
+    pub(crate) uses_cron: bool,
+    /// Entries such as those of `[app] dismiss`.
     pub(crate) dismissed: &'a [String],
 }
 
@@ -68,7 +76,25 @@ impl System {
         accounts
             .users
             .retain(|name, _| !is_dismissed("account", name));
-        Ok(Self { packages, accounts })
+        Ok(Self {
+            platform: platform()?,
+            packages,
+            accounts,
+            uses_cron: origin.uses_cron,
+        })
+    }
+
+    /// A scan needs only this much, and the capture adds the rest.
+    pub(crate) fn with_cron(uses_cron: bool) -> Self {
+        Self {
+            uses_cron,
+            ..Self::default()
+        }
+    }
+
+    /// Whether this host can take its packages and its system files. The hosts differ while they get a new release in turn.
+    pub(crate) fn fits_host(&self) -> Result<bool> {
+        Ok(apt::is_present() && self.platform == platform()?)
     }
 
     pub fn user_names(&self) -> impl Iterator<Item = &str> {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 use basic_agent_app::compose::release::is_snapshot_outdated;
 use basic_agent_backup::restore::Recovery;
 use basic_agent_cluster::stores::databases::advice_for;
+use basic_agent_mirror::system::cron;
 use basic_agent_types::finding::Kind;
 use basic_os::program::Program;
 use basic_os::{atomic, paths};
@@ -236,7 +237,13 @@ pub(super) fn revert(
         ) => Ok(note_failure(release_database(file, None))),
         (Task::ManageData(data), Reason::Uninstall(Role::Writer)) => {
             check_redis_snapshot(data)?;
-            release_data(host, data).map(done)
+            release_data(host, data)?;
+            Ok(cron::remove_gate().map(done)?)
+        }
+        (Task::ManageData(data), Reason::Uninstall(Role::Standby)) if cron::has_gate() => {
+            let mut notes = note_failure(release_data(host, data));
+            notes.push(format!("note: cron starts no command on this host, because it has the cluster's crontabs. To use cron again, remove those, and the agent's lines in {}", cron::PAM_FILE));
+            Ok(notes)
         }
         // The reason for a failed set-up may keep this from working too, and the server must run again all the same.
         (Task::ManageData(data), _) => Ok(note_failure(release_data(host, data))),

@@ -221,13 +221,17 @@ fn describe(server: &Index, retained: &Retained) -> Vec<String> {
             names.join(", ")
         }
     };
-    vec![
+    let mut lines = vec![
         format!("Beside its packages and its data, the server has {count} files with {bytes}. The largest directories are {}.", server.largest()),
         format!("These logins of the server will work here, with their passwords, keys and rights: {}.", listed(system.user_names().collect())),
         "This host keeps its name, its kernel, its network, its disks, and the files that only it has.".to_owned(),
         format!("  Its own logins: {}", listed(retained.login_names().collect())),
         format!("  The settings of the services that it runs: {}", listed(retained.packages.iter().map(String::as_str).collect())),
-    ]
+    ];
+    if system.uses_cron {
+        lines.push("It gets the server's crontabs, and its cron will start commands only while it is the writer.".to_owned());
+    }
+    lines
 }
 
 fn carry_out(

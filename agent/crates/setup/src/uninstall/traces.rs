@@ -10,6 +10,8 @@ use basic_agent_mirror::inspect::marks::dumps_database;
 use basic_os::atomic::directory_of;
 
 use super::KEPT_SETTINGS;
+use basic_agent_mirror::system::cron;
+
 use super::cron_jobs::ScheduledJob;
 use super::installed::Installed;
 use crate::error::Result;
@@ -160,6 +162,8 @@ impl Search<'_> {
                     .map(|it| directory.join(it)),
             );
         }
+        let pam = Saved::read(self.host, cron::PAM_FILE.as_ref())?;
+        let is_gated = pam.is_some_and(|file| file.text.contains(cron::GATE));
         let mut commented = Vec::new();
         for file in files {
             if matches!(self.host.look(&file)?, None | Some(Kind::Directory)) {
@@ -172,7 +176,7 @@ impl Search<'_> {
                     text: text.to_owned(),
                 }));
                 let is_active = !line.trim_start().starts_with('#');
-                if self.role == Role::Standby && is_active && dumps_database(line) {
+                if self.role == Role::Standby && is_active && dumps_database(line) && !is_gated {
                     self.notes.push(format!(
                         "the crontab line {}:{} dumps a database, and this host will have no current data. Move it to the server that remains, or it may replace good dumps with empty or outdated ones",
                         file.display(),
