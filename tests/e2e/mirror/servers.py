@@ -24,6 +24,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.path == "/orders":
             query = ["psql", "-XAt", os.environ["DATABASE_URL"], "-c", "table orders"]
             body = subprocess.check_output(query).strip()
+        if self.path == "/scan":
+            pathlib.Path("/srv/shop/scans/1.pdf").write_text("scanned")
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()

@@ -165,6 +165,27 @@ def test_a_standby_site_follows_the_code_and_the_settings(hosts):
     assert wait(get, site, "/orders") == "42"
 
 
+def test_a_package_that_a_standby_cannot_get_is_not_forgotten_when_the_writer_moves(hosts):
+    first, second = cluster = hosts(2)
+    install_shop(first)
+    install_local_package(first, "thumbnails")
+    token = set_up(first, setup(first, "--app http://127.0.0.1:8080 --database none"))
+    second.sh("apt-get -qq update")
+    install_local_package(second, "thumbnails")
+    set_up(second, setup(second, token=token))
+    wait_settled(cluster)
+
+    second.sh("mv /etc/apt/sources.list /run")
+    apt(first, "install nginx")
+    wait(lambda: "apt cannot provide these packages: nginx" in findings(first, "mirror-failed"))
+    first.sh(f"basic-agent handover {second.name}")
+    second.sh("dpkg --purge thumbnails")
+    wait(first.sh, "! dpkg --status thumbnails")
+    assert "nginx" in findings(first, "mirror-failed")
+    first.sh("test -e /usr/sbin/nginx")
+    second.sh("! dpkg --status thumbnails")
+
+
 def test_a_pool_of_php_gets_its_account_or_stays_on_the_writer(hosts):
     first, second = hosts(2)
     install_shop(first)
@@ -206,7 +227,7 @@ def test_an_interrupted_set_up_resumes_and_follows_caddy_and_a_renewal(hosts):
     first.sh("umask 077; echo first >/etc/dns-token.ini")
     token = set_up(first, setup(first, "--database none --directory /etc/letsencrypt"))
 
-    second.sh(f"systemd-run --unit interrupted {setup(second, token=token)}")
+    second.sh(f"systemd-run --unit interrupted sh -c '{setup(second, token=token)}'")
     wait(second.sh, "test -e /usr/sbin/policy-rc.d")
     second.sh("systemctl kill --signal KILL interrupted")
     set_up(second, setup(second, token=token))

@@ -4,7 +4,7 @@ import time
 
 from harness.steps.systemd import drop_in, set_up, wait_writer
 from harness.support import wait
-from mirror.servers import findings, get, setup, wait_settled
+from mirror.servers import findings, get, install_shop, setup, wait_settled
 
 PORT = 7400
 # A key-value service. Each line that it gets is a key to add, and it responds with all keys.
@@ -100,6 +100,17 @@ def start_copy(host):
 
 def status(host):
     return host.sh("basic-agent status || true")
+
+
+def test_a_redis_server_that_the_set_up_does_not_see_in_use_is_replicated(hosts):
+    first, second = cluster = hosts(2)
+    install_shop(first)
+    first.sh("systemctl enable --now redis-server; redis-cli set cart lamp")
+    token = set_up(first, setup(first, "--app http://127.0.0.1:8080 --database none"))
+    set_up(second, setup(second, token=token))
+    wait_settled(cluster)
+    first.sh(f"basic-agent handover {second.name}")
+    assert wait(second.sh, "redis-cli get cart | grep lamp") == "lamp\n"
 
 
 def test_a_store_stays_on_its_host_and_is_never_split(hosts):

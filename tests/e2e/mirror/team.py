@@ -12,7 +12,7 @@ PACKAGES = [
     ("thumbs", "1.0", "Depends: thumbs-core", ""),
     ("thumbs-core", "1.0", "Recommends: thumbs-pdf", ""),
     ("thumbs-pdf", "1.0", "", ""),
-    ("runtime", "1.0", "Priority: standard", ""),
+    ("runtime", "1.0", "Priority: standard", "put DEBIAN/postrm '#!/bin/sh' 755"),
     ("searchd", "1.4", "", ""),
     ("searchd", "2.0", "", ""),
     ("scale", "1.0", "", "put etc/scale.conf default; echo /etc/scale.conf >DEBIAN/conffiles"),
@@ -40,7 +40,9 @@ put /home/deploy/bin/release 'git pull' 755; put /home/deploy/.ssh/id_deploy 'ma
 put /home/deploy/.ssh/authorized_keys 'ssh-ed25519 deploy' 600; chown -R deploy: /home/deploy
 put /root/.ssh/authorized_keys 'ssh-ed25519 team
 ssh-ed25519 leaving' 600
-useradd -m -s /bin/bash leaving; systemctl enable --now cron
+useradd -m -s /bin/bash orphaned; useradd -m -s /bin/bash leaving
+put /home/leaving/.ssh/authorized_keys 'ssh-ed25519 leaving'; chown -R leaving: /home/leaving
+systemctl enable --now cron
 put /usr/local/share/fonts/invoice.ttf font
 put /usr/lib/python3/dist-packages/built_by_hand.py 'VERSION = 1'
 put /opt/converter/convert '#!/bin/sh' 755
@@ -56,9 +58,10 @@ deb [trusted=yes] file:/mnt/gone ./'
 SINCE = f"""
 useradd -m -s /bin/bash editor; put /home/editor/.ssh/authorized_keys 'ssh-ed25519 editor'
 chown -R editor: /home/editor
-userdel leaving; sed -i /leaving/d /root/.ssh/authorized_keys; gpasswd -d deploy sudo
+userdel --remove leaving; userdel orphaned
+sed -i /leaving/d /root/.ssh/authorized_keys; gpasswd -d deploy sudo
 echo 'deploy:$6$salt$second' | chpasswd -e
-{APT} install queue scale; {APT} remove runtime; rm /etc/queue.sample; echo edited >/etc/scale.conf
+{APT} install queue scale; {APT} purge runtime; rm /etc/queue.sample; echo edited >/etc/scale.conf
 put /etc/systemd/system/report.timer '[Timer]
 OnCalendar=weekly'
 put /data/exports/january.csv a,b

@@ -85,7 +85,7 @@ def assert_same(host, twin):
     trees = "/etc /usr /var /opt /srv /home /root /data"
     changed = twin.sh(f"find {trees} -type f,l -cnewer /etc/hostname").splitlines()
     named = host.sh(f"find {trees} -type f,l -path '*/team-*' || true").splitlines()
-    paths = [*changed, *named, "/etc/queue.sample", "/usr/bin/runtime"]
+    paths = [*changed, *named, "/etc/queue.sample", "/usr/bin/runtime", "/home/leaving"]
     paths = [it for it in paths if not any(fnmatch(it, own) for own in MAY_DIFFER)]
     paths.remove("/var/lib/monitor/identity")
     paths = [it for it in paths if not it.startswith(("/etc/netplan", "/etc/ssh", "/etc/fstab"))]
@@ -153,15 +153,28 @@ def test_the_successor_is_the_same_server_and_its_own_host(hosts, seed):
         assert host.sh("ls /usr/local/bin | grep own-") == f"own-{host.name}\n"
     assert not findings(writer, "mirror-diverged") + findings(writer, "mirror-failed")
 
-    # A rollback takes the code back, and neither a withdrawn access nor a file elsewhere.
+    # The lost host returns. A change of an account there stays until an operator decides.
+    first.boot()
+    wait_settled([first, *others], "state-not-replicated")
+    first.sh("usermod --shell /bin/false deploy")
+    wait(lambda: "the account deploy" in findings(writer, "mirror-diverged"))
+    writer.sh("basic-agent mirror --yes")
+    first.sh("getent passwd deploy | grep bash")
+
+    # A rollback takes the code back, and neither a withdrawn access nor a stored file.
     writer.sh("echo v2 >/srv/shop/current/VERSION; systemctl restart shop")
     wait(standby.sh, "grep v2 /srv/shop/current/VERSION")
-    writer.sh("userdel editor; echo paid >/data/invoice")
+    writer.sh("userdel editor; echo paid >/data/invoice; install -d -o shop /srv/shop/scans")
+    get(writer, ":8080/scan")
+    wait(lambda: "/srv/shop/scans" in findings(writer, "state-not-replicated"))
     wait(standby.sh, "test -e /data/invoice; ! id editor")
-    writer.sh("echo unsent >/data/receipt; basic-agent mirror --rollback --yes")
+    assert "/srv/shop/scans stays as it is" in writer.sh(
+        "echo unsent >/data/receipt; basic-agent mirror --rollback --yes"
+    )
     assert wait(get, writer, ":8080/") == "v1 first"
     for host in others:
         wait(host.sh, "grep v1 /srv/shop/current/VERSION; cat /data/invoice /data/receipt")
+        wait(host.sh, "grep scanned /srv/shop/scans/1.pdf")
         host.sh("! id editor")
     assert until(lambda: cron_runs(writer), CRON_TIMEOUT, 1)
     assert cron_runs(standby) == []

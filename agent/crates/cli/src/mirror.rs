@@ -125,6 +125,10 @@ fn describe(proposal: &Proposal) -> String {
             .iter()
             .map(|root| format!("  {}", root.display())),
     );
+    let kept = proposal.kept.iter().map(|path| path.display());
+    lines.extend(
+        kept.map(|path| format!("{path} stays as it is, because the app has stored files there")),
+    );
     for (node, listing) in &proposal.differences {
         match listing {
             Ok(listing) if listing.count == 0 => lines.push(format!("{node} has the same")),

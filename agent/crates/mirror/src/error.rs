@@ -74,7 +74,7 @@ pub enum Error {
     Deployments(io::Error),
     #[error("a deployment or a restart is in progress")]
     Deploying,
-    #[error("dpkg is changing the packages")]
+    #[error("dpkg is changing the writer's packages")]
     Installing,
     #[error("the site does not work now")]
     SiteFails,

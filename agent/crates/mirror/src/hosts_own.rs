@@ -1,6 +1,7 @@
 //! The list of what belongs to a host, in `hosts_own.txt`. No IO.
 
 use std::collections::HashMap;
+use std::ffi::OsStr;
 use std::path::Path;
 use std::sync::LazyLock;
 
@@ -25,8 +26,15 @@ pub(crate) fn has_path(path: &Path) -> bool {
     let Some((directory, name)) = path.parent().zip(path.file_name()) else {
         return false;
     };
-    let name = name.to_string_lossy();
-    has(ANYWHERE, &name) || directory.to_str().is_some_and(|group| has(group, &name))
+    has_name(name)
+        || directory
+            .to_str()
+            .is_some_and(|group| has(group, &name.to_string_lossy()))
+}
+
+/// Whether a line names it in any directory.
+pub(crate) fn has_name(name: &OsStr) -> bool {
+    has(ANYWHERE, &name.to_string_lossy())
 }
 
 pub(crate) fn has_package(name: &str) -> bool {

@@ -13,7 +13,7 @@ use crate::blueprint::Blueprint;
 use crate::comparison::Description;
 use crate::error::Result;
 use crate::node::{COLLECTION_INTERVAL, helper};
-use crate::snapshot::{self, Blob, Head, Store};
+use crate::snapshot::{self, Blob, Head, Store, Wanted};
 use crate::{RETRY_INTERVAL, archive, blocking};
 
 /// Stands for the writer in the site's history of snapshots.
@@ -82,12 +82,17 @@ impl Installer {
                     );
                 }
                 let data = snapshot::data_paths(&settings);
-                if !snapshot::package_work(&store, index)?.is_empty() {
+                if !snapshot::package_work(&store, index, Wanted::All)?.is_empty() {
                     let protected = protected.clone();
                     // The comparison reports what the host lacks, and the files are of use without it.
-                    if let Err(error) =
-                        helper::ask(&store, &helper::Request::Packages { index, protected })
-                    {
+                    if let Err(error) = helper::ask(
+                        &store,
+                        &helper::Request::Packages {
+                            index,
+                            which: Wanted::All,
+                            protected,
+                        },
+                    ) {
                         warn!(%error, "cannot install the other site's packages");
                     }
                 }

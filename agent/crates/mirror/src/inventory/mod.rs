@@ -334,6 +334,12 @@ impl Inventory {
             .collect();
     }
 
+    /// The places whose files no setting covers.
+    pub(crate) fn open_places(&self) -> BTreeSet<PathBuf> {
+        let places = self.ledger.open_places();
+        places.map(|(path, _)| path.to_owned()).collect()
+    }
+
     /// All places, whether or not `[app] dismiss` names them.
     pub fn entries(&self) -> Vec<Entry> {
         let replicated = self.covered.stores.iter();

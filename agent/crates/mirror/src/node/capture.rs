@@ -1,6 +1,10 @@
 //! Reads this host's files, packages and accounts into an index. Everything here blocks.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use basic_agent_config::Config;
+use basic_os::host::process::Process;
 
 use super::Mirror;
 use crate::error::{Error, Result};
@@ -59,6 +63,7 @@ impl Mirror {
             snapshot::scan_host(store, scope.clone(), &retained, Contents::Stored, watch)
         })?;
         omitted.append(&mut scan.omitted);
+        omitted.extend(running_servers(&scan.skipped, &settings));
         let previous = previous.unwrap_or_default();
         // A file that is in use at one scan only is just being copied or downloaded.
         let lasting = scan.surroundings.in_use.intersection(&previous.excluded);
@@ -100,7 +105,25 @@ impl Mirror {
     }
 }
 
-fn require_idle_dpkg() -> Result<()> {
+/// A database server works in its data directory. Nobody misses that of one that no longer runs, and `status` has a line of
+/// its own for a store.
+fn running_servers(skipped: &BTreeSet<PathBuf>, settings: &Config) -> BTreeSet<String> {
+    let is_store = |unit: String| {
+        settings
+            .stores
+            .values()
+            .any(|store| store.unit.as_ref() == Some(&unit))
+    };
+    let processes = Process::all()
+        .into_iter()
+        .filter(|process| !process.unit().is_some_and(is_store));
+    let used = processes.filter_map(|process| process.directory());
+    used.filter(|path| skipped.contains(path))
+        .map(|path| format!("{} belongs to a database server", path.display()))
+        .collect()
+}
+
+pub(super) fn require_idle_dpkg() -> Result<()> {
     if dpkg::is_working()? {
         return Err(Error::Installing);
     }

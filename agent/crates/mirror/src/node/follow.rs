@@ -11,7 +11,8 @@ use tracing::{info, warn};
 use super::report::{self, Role};
 use super::{Mirror, Source, helper, requests, transfer};
 use crate::error::{Error, Result};
-use crate::snapshot::{self, Blob, Head, Index, Listing, Retained};
+use crate::snapshot::{self, Blob, Head, Index, Listing, Retained, Wanted};
+use crate::system::shadow;
 
 /// Visitors wait while a new writer asks for the last changes, and the previous writer may be lost.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -96,7 +97,7 @@ impl Mirror {
             self.fetch(&head.node, head.index).await?;
         }
         // The packages' scripts write files too, and the snapshot has the last word on those.
-        if self.follow_packages(head.index).await? && self.has(head) {
+        if self.follow_packages(head.index, Wanted::All).await? && self.has(head) {
             let _turn = self.turn.lock().await;
             if self.role() != Role::Writer && self.has(head) {
                 self.install(head.clone()).await?;
@@ -245,6 +246,12 @@ impl Mirror {
             });
             let local = scan?.index;
             let mut listing = snapshot::differences(&local, &target);
+            if let Some(system) = &target.scope.system {
+                for name in shadow::differing(&system.accounts, &retained.logins)? {
+                    listing.add(format_args!("the account {name} (changed)"));
+                    listing.elsewhere += 1;
+                }
+            }
             if let Some(images) = &target.scope.images {
                 for name in images.differing()? {
                     listing.add(format_args!("the image {name} (changed)"));

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result, about, run};
 use crate::programs::UNIT_DIRECTORY;
-use crate::snapshot::{self, Blob, Head, Scope, Store};
+use crate::snapshot::{self, Blob, Head, Scope, Store, Wanted};
 use crate::system::apt::{self, Others};
 use crate::system::cron;
 use crate::validation;
@@ -47,6 +47,7 @@ pub(crate) enum Request {
     },
     Packages {
         index: Blob,
+        which: Wanted,
         protected: BTreeSet<PathBuf>,
     },
     /// Lets cron start commands only while this host is the writer.
@@ -135,9 +136,13 @@ fn perform(request: Request) -> Result<()> {
             }
             outcome
         }
-        Request::Packages { index, protected } => {
+        Request::Packages {
+            index,
+            which,
+            protected,
+        } => {
             let store = Store::of_host();
-            snapshot::install_packages(&store, index, &protected, Others::AreInstalled, None)
+            snapshot::install_packages(&store, index, which, &protected, Others::AreInstalled, None)
                 .and(apt::allow_services())
         }
         Request::GateCron => cron::add_gate(),

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 
 use super::{Mirror, helper};
 use crate::error::Result;
-use crate::snapshot::{self, Blob};
+use crate::snapshot::{self, Blob, Wanted};
 use crate::system::Work;
 
 /// Each attempt asks all of apt's sources for their lists.
@@ -23,8 +23,13 @@ pub(super) struct Attempt {
 
 impl Mirror {
     /// Returns whether apt has run. Its failure is reported, and does not keep the snapshot's files from this host.
-    pub(super) async fn follow_packages(self: &Arc<Self>, index: Blob) -> Result<bool> {
-        let outstanding = || self.locked(move |this| snapshot::package_work(&this.store, index));
+    pub(super) async fn follow_packages(
+        self: &Arc<Self>,
+        index: Blob,
+        which: Wanted,
+    ) -> Result<bool> {
+        let outstanding =
+            || self.locked(move |this| snapshot::package_work(&this.store, index, which));
         let work = outstanding().await?;
         if work.is_empty() {
             *self.package_attempt.lock() = None;
@@ -45,7 +50,11 @@ impl Mirror {
             .locked(|this| Ok(snapshot::protected(&this.settings())))
             .await?;
         let outcome = self
-            .ask_helper(helper::Request::Packages { index, protected })
+            .ask_helper(helper::Request::Packages {
+                index,
+                which,
+                protected,
+            })
             .await;
         let failure = outcome.err().map(|error| error.to_string());
         if let Some(cause) = &failure {
@@ -65,7 +74,7 @@ impl Mirror {
         let state = self.state().await?;
         match state.current() {
             Some(head) if !state.lacking_packages.is_empty() => {
-                self.follow_packages(head.index).await?;
+                self.follow_packages(head.index, Wanted::Lacking).await?;
                 self.locked(|this| {
                     let mut state = this.store.state()?;
                     let installed = crate::system::dpkg::installed()?;

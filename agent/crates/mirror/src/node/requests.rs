@@ -3,7 +3,7 @@
 //! All of it goes through the peer port, and none through the API. A snapshot has root's files, so it takes the cluster's
 //! secret to read or to choose one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -11,19 +11,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_agent_cluster::rpc;
-use basic_agent_config::WITNESS_LABEL;
+use basic_agent_config::{Installation, WITNESS_LABEL};
 use basic_membership::{Member, MemberState};
 use basic_peer::Connector;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::capture::Extent;
+use super::capture::{Extent, require_idle_dpkg};
 use super::report::Role;
 use super::{Mirror, Source};
 use crate::blueprint::Blueprint;
-use crate::error::{Error, Result};
-use crate::snapshot::{Blob, Head, Index, Listing};
+use crate::error::{Error, Result, about};
+use crate::inventory::Inventory;
+use crate::snapshot::{Blob, Head, Index, Listing, Wanted};
 
 pub(super) const FINISH: &str = "mirror.finish.1";
 pub(super) const RELEASE: &str = "mirror.release.1";
@@ -62,6 +63,9 @@ pub struct Proposal {
     pub earlier: Option<Head>,
     /// The rollback leads to the current snapshot, so it takes back only changes that were never published.
     pub is_current: bool,
+    /// What a rollback leaves as it is in the app's trees, because the app has stored it.
+    #[serde(default)]
+    pub kept: BTreeSet<PathBuf>,
     /// The app's trees.
     pub roots: Vec<PathBuf>,
     /// The files are those of the whole server, with its packages and its accounts.
@@ -177,6 +181,16 @@ impl Mirror {
 
     async fn send_outstanding(self: Arc<Self>, only: Option<String>) -> Result<bool> {
         let deployment = self.deployment()?;
+        // A planned move must not leave half of an installation behind.
+        if self
+            .own
+            .borrow()
+            .head
+            .as_ref()
+            .is_some_and(|head| head.trees.is_some())
+        {
+            require_idle_dpkg()?;
+        }
         let is_sent = self.require_working_site().is_ok() || !self.own.borrow().is_outstanding;
         // The standbys follow no other snapshot than such a one. Where they run the app, only a new writer installs it.
         let Some(head) = self.publish_now().await?.filter(|head| {
@@ -208,16 +222,21 @@ impl Mirror {
 
     async fn propose_earlier(self: Arc<Self>, id: Option<String>) -> Result<Proposal> {
         let writer = self.await_writer().await?;
+        // Only the writer knows what the app has stored in its trees.
+        if writer != self.node() {
+            return self
+                .call(&writer, PROPOSE_EARLIER, id, COMMAND_TIMEOUT)
+                .await;
+        }
         let history = self.state().await?.history;
         let current = history.first().cloned();
+        let kept = match &current {
+            Some(head) if head.trees.is_some() => self.locked(Self::stored_by_app).await?,
+            _ => BTreeSet::new(),
+        };
         let earlier = match id {
             Some(id) => history.into_iter().find(|head| head.id() == id),
-            None if writer != self.node() => {
-                return self
-                    .call(&writer, PROPOSE_EARLIER, id, COMMAND_TIMEOUT)
-                    .await;
-            }
-            None => self.first_different(history).await?,
+            None => self.first_different(history, &kept).await?,
         };
         let earlier = earlier.ok_or(Error::UnknownSnapshot)?;
         if earlier.deployment != self.deployment()? {
@@ -226,7 +245,7 @@ impl Mirror {
         let is_current = current
             .as_ref()
             .is_some_and(|head| head.has_trees_of(&earlier));
-        let trees = self.trees_of(&earlier).await?;
+        let trees = self.trees_of(&earlier, &kept).await?;
         let index = match current.filter(|head| head.trees.is_some()) {
             Some(current) => {
                 let combining = self.locked(move |this| {
@@ -243,22 +262,38 @@ impl Mirror {
         Ok(Proposal {
             index,
             is_current,
+            kept,
             ..self.proposal(trees, Some(earlier)).await?
         })
     }
 
     /// An index of the part of a snapshot that a rollback brings back.
-    async fn trees_of(self: &Arc<Self>, head: &Head) -> Result<Blob> {
-        let index = head.index;
+    async fn trees_of(self: &Arc<Self>, head: &Head, kept: &BTreeSet<PathBuf>) -> Result<Blob> {
+        let (index, kept) = (head.index, kept.clone());
         self.locked(move |this| {
-            Index::read(&this.store, index)?
-                .into_trees()
-                .store(&this.store)
+            let mut trees = Index::read(&this.store, index)?.into_trees();
+            trees.exclude(&kept);
+            trees.store(&this.store)
         })
         .await
     }
 
-    async fn first_different(self: &Arc<Self>, history: Vec<Head>) -> Result<Option<Head>> {
+    /// The places inside the app's trees at which the inventory has found its data. It blocks.
+    fn stored_by_app(&self) -> Result<BTreeSet<PathBuf>> {
+        let settings = self.settings();
+        let data_dir = &settings.node.data_dir;
+        let installation = Installation::read(data_dir).map_err(about(data_dir))?;
+        let mut places = Inventory::open(&settings, &installation).open_places();
+        let scope = self.scope.lock();
+        places.retain(|place| scope.is_apps(place) && !scope.roots.contains(place));
+        Ok(places)
+    }
+
+    async fn first_different(
+        self: &Arc<Self>,
+        history: Vec<Head>,
+        kept: &BTreeSet<PathBuf>,
+    ) -> Result<Option<Head>> {
         // A change that breaks the site moves the writer, and stays on the former one without having been published.
         // If the writer has fetched that change since, it is the current snapshot.
         let author = history.first().map(|head| &head.node);
@@ -268,7 +303,13 @@ impl Mirror {
                     || report.role == Role::FormerWriter && report.is_outstanding
             });
         for head in Head::without_rejected(&history) {
-            if has_unpublished || self.differences(self.trees_of(&head).await?).await?.count > 0 {
+            if has_unpublished
+                || self
+                    .differences(self.trees_of(&head, kept).await?)
+                    .await?
+                    .count
+                    > 0
+            {
                 return Ok(Some(head));
             }
         }
@@ -318,6 +359,7 @@ impl Mirror {
             writer: self.writer()?,
             earlier,
             is_current: false,
+            kept: BTreeSet::new(),
             roots,
             is_whole,
             widens: is_whole && was_narrow,
@@ -357,12 +399,20 @@ impl Mirror {
         }
         let mut head = self.next_head(&state, index).await?;
         head.equalized = head.time;
+        // The next rollback must recognize this one, whatever the app has stored in between.
+        if let Some(earlier) = proposal.earlier.as_ref().filter(|_| head.trees.is_some()) {
+            head.trees = earlier.trees.or(head.trees);
+        }
         if proposal.is_whole {
             head.wholly_equalized = Some(head.time);
         }
         if proposal.node == self.node() && proposal.earlier.is_none() {
             self.record(head.clone()).await?;
         } else {
+            // The app restarts with the files, and may need their packages.
+            if proposal.earlier.is_none() {
+                self.follow_packages(index, Wanted::All).await?;
+            }
             self.install(head.clone()).await?;
         }
         drop(turn);

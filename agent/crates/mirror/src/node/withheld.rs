@@ -19,7 +19,7 @@ use super::report::{self, Role};
 use super::requests::{FLUSH_TIMEOUT, RELEASE};
 use crate::RETRY_INTERVAL;
 use crate::error::{Error, Result};
-use crate::snapshot::Head;
+use crate::snapshot::{Head, Wanted};
 
 /// How long the site may work on the new writer before its next failure no longer counts as the second half of a change.
 const GRACE_PERIOD: Duration = Duration::from_secs(30 * 60);
@@ -120,6 +120,7 @@ impl Mirror {
             node,
             "the site fails here too, so the former writer's last changes follow it"
         );
+        self.follow_packages(head.index, Wanted::All).await?;
         self.install(head).await
     }
 

@@ -15,7 +15,6 @@ use basic_os::paths;
 
 use super::entries::Entries;
 use super::entry::Entry;
-use super::local::give_orphans_to_root;
 use super::merge::{self, Change, OwnChanges};
 use super::store::CONFLICT;
 use super::write::{Accounts, write};
@@ -56,20 +55,22 @@ pub(crate) fn install(
         Some(base) if store.has(base.index)? => Some(Index::read(store, base.index)?),
         _ => None,
     };
-    // The accounts come first, because they own the files.
-    let follow_accounts = prepare_system(store, base.as_ref(), &target, &retained)?;
-    follow_accounts()?;
+    let own = own_changes(&state, head, base.as_ref(), &target);
+    let follow_accounts = prepare_system(store, base.as_ref(), &target, &retained, own)?;
     let mut target = target.into_fitting()?;
     let local = scan_beside(store, &mut target, protected, &retained, &|_| {})?.index;
+    // The scan needs the names that the files' owners had, and the new files need their new owners.
+    follow_accounts()?;
     let is_ordered = state.is_equalized_by(head);
-    let own = own_changes(&state, head, base.as_ref(), &target);
     let base = merge_base(base.unwrap_or_default(), &state, head, &local);
     let changes = merge::changes(&base.entries, &local, &target, own);
     // A file that the base has left out, as it does one that is in use, may be of an earlier snapshot.
     let is_conflict = |path: &Path| {
         !is_ordered
             && !merge::is_incidental(path, &target.scope)
-            && !base.scope.excluded.contains(path)
+            && !path
+                .ancestors()
+                .any(|above| base.scope.excluded.contains(above))
     };
     let is_conflict = changes
         .iter()
@@ -130,6 +131,7 @@ fn prepare_system<'a>(
     base: Option<&Index>,
     target: &Index,
     retained: &'a Retained,
+    own: OwnChanges,
 ) -> Result<impl Fn() -> Result<()> + use<'a>> {
     let accounts_of = |index: &Index| Some(index.scope.system.as_ref()?.accounts.clone());
     let before = base.and_then(accounts_of).unwrap_or_default();
@@ -140,9 +142,13 @@ fn prepare_system<'a>(
             cron::add_gate()?;
         }
     }
-    Ok(move || match &wanted {
-        Some(wanted) => shadow::follow(&before, wanted, &retained.logins),
-        None => Ok(()),
+    Ok(move || {
+        let Some(wanted) = &wanted else { return Ok(()) };
+        shadow::follow(&before, wanted, &retained.logins)?;
+        if own == OwnChanges::Replace {
+            shadow::follow(&Default::default(), wanted, &retained.logins)?;
+        }
+        Ok(())
     })
 }
 
@@ -166,7 +172,6 @@ fn own_changes(state: &State, head: &Head, base: Option<&Index>, target: &Index)
 
 /// What counts as not changed on this host. Anything else is saved before it is replaced.
 fn merge_base(mut base: Index, state: &State, head: &Head, local: &Index) -> Index {
-    give_orphans_to_root(&mut base);
     // An operator's command removes files that only the expiring history has.
     let is_by_operator = state.is_equalized_by(head)
         && state
@@ -191,7 +196,7 @@ pub fn overlay(store: &Store, index: Blob, how: Overlay) -> Result<()> {
     let _lock = store.lock()?;
     let mut target = Index::read(store, index)?;
     let retained = Retained::beside(store, &target)?;
-    let follow_accounts = prepare_system(store, None, &target, &retained)?;
+    let follow_accounts = prepare_system(store, None, &target, &retained, OwnChanges::Replace)?;
     follow_accounts()?;
     let local = scan_beside(store, &mut target, &BTreeSet::new(), &retained, &|_| {})?.index;
     let mut changes = merge::changes(&Entries::default(), &local, &target, OwnChanges::Replace);

@@ -29,6 +29,8 @@ mod surroundings;
 #[cfg(test)]
 mod tests;
 mod whole;
+#[cfg(test)]
+mod whole_tests;
 mod write;
 
 pub use entry::Owner;
@@ -44,7 +46,8 @@ pub use merge::Listing;
 pub(crate) use merge::differences;
 pub use places::MAIL_RELAYS;
 pub(crate) use places::{data_paths, protected};
-pub use prepare::{install_packages, package_work};
+pub(crate) use prepare::package_work;
+pub use prepare::{Wanted, install_packages};
 pub use retained::Retained;
 pub(crate) use scan::{Contents, Scan, scan, scan_host};
 pub use scope::Scope;

@@ -17,23 +17,39 @@ use crate::error::{Result, about};
 use crate::system::Work;
 use crate::system::apt::{self, Others};
 
+/// Which of a snapshot's packages a host takes.
+#[derive(Clone, Copy, PartialEq, serde::Serialize, serde::Deserialize)]
+pub enum Wanted {
+    All,
+    /// Only those that it has never got. Any other difference is the operator's work on the writer.
+    Lacking,
+}
+
 /// What this host must do for the packages of a snapshot. The caller holds the store's lock.
-pub fn package_work(store: &Store, index: Blob) -> Result<Work> {
-    let wanted = match Index::scope_of(store, index)?.system {
+pub(crate) fn package_work(store: &Store, index: Blob, which: Wanted) -> Result<Work> {
+    let state = store.state()?;
+    let mut wanted = match Index::scope_of(store, index)?.system {
         Some(system) if system.fits_host()? => system,
         _ => return Ok(Work::default()),
     };
-    let base = match store.state()?.current() {
+    let base = match state.current() {
+        _ if which == Wanted::Lacking => {
+            wanted
+                .packages
+                .retain(|name, _| state.lacking_packages.contains(name));
+            None
+        }
         Some(head) if store.has(head.index)? => Index::scope_of(store, head.index)?.system,
         _ => None,
     };
-    apt::work(&base.unwrap_or_default().packages, &wanted.packages)
+    wanted.work_after(&base.unwrap_or_default())
 }
 
 /// After a failure, the caller must call [`apt::allow_services`]. `protected` has this host's data.
 pub fn install_packages(
     store: &Store,
     index: Blob,
+    which: Wanted,
     protected: &BTreeSet<PathBuf>,
     others: Others,
     hold: Option<&PipeWriter>,
@@ -44,7 +60,7 @@ pub fn install_packages(
     running.lock().map_err(about(&path))?;
 
     let lock = store.lock()?;
-    let work = package_work(store, index)?;
+    let work = package_work(store, index, which)?;
     let mut target = Index::read(store, index)?;
     let retained = Retained::beside(store, &target)?;
     retained.write(store)?;

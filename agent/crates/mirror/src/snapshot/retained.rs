@@ -35,7 +35,7 @@ impl Retained {
         };
         let mut this = match Self::read(store)? {
             Some(stored) => stored,
-            None => Self::everything(system)?,
+            None => Self::everything(system, &target.scope.roots)?,
         };
         if this.paths.iter().any(|path| is_servers(target, path)) {
             this.narrow(target)?;
@@ -65,7 +65,7 @@ impl Retained {
             .transpose()
     }
 
-    fn everything(system: &System) -> Result<Self> {
+    fn everything(system: &System, trees: &BTreeSet<PathBuf>) -> Result<Self> {
         let listing = run(&systemctl(&[
             "list-units",
             "--type=service",
@@ -80,7 +80,7 @@ impl Retained {
         };
         Ok(Self {
             paths: ["/".into()].into(),
-            packages: dpkg::providers(&names.map(file_of).collect())?,
+            packages: dpkg::providers(&names.map(file_of).collect(), trees)?,
             logins: shadow::read()?.own_logins(&system.accounts),
         })
     }

@@ -39,6 +39,8 @@ pub(crate) struct Scan {
     pub(crate) index: Index,
     /// What is left out, with the reasons.
     pub(crate) omitted: Vec<String>,
+    /// The directories outside the app's trees that are left out, such as those of database servers.
+    pub(crate) skipped: BTreeSet<PathBuf>,
     pub(crate) surroundings: Surroundings,
 }
 
@@ -59,6 +61,7 @@ struct Scanner<'a> {
     groups: Names,
     owners: HashMap<(u32, u32), Arc<Owner>>,
     entries: Unsorted,
+    skipped: BTreeSet<PathBuf>,
     omitted: Vec<String>,
 }
 
@@ -97,12 +100,15 @@ pub(crate) fn scan_host(
     if !scope.is_transient && contents == Contents::Stored {
         atomic::replace(&cache, &scanner.stamps).map_err(about(&cache))?;
     }
+    let entries = scanner.entries.sorted();
+    let mut index = Index { scope, entries };
+    if index.scope.is_whole() {
+        index.give_orphans_to_root();
+    }
     Ok(Scan {
-        index: Index {
-            scope,
-            entries: scanner.entries.sorted(),
-        },
+        index,
         omitted: scanner.omitted,
+        skipped: scanner.skipped,
         surroundings,
     })
 }
@@ -134,6 +140,7 @@ impl<'a> Scanner<'a> {
             groups: Names::groups(),
             owners: HashMap::new(),
             entries: Unsorted::default(),
+            skipped: BTreeSet::new(),
             omitted: Vec::new(),
         })
     }
@@ -189,9 +196,7 @@ impl<'a> Scanner<'a> {
             let Some(directory) = disk::open_directory(&path)? else {
                 continue;
             };
-            // Nobody misses the data of a server that no longer runs.
-            let is_missed = is_apps || surroundings.working_directories.contains(&path);
-            let Some(children) = self.list(&directory, is_missed)? else {
+            let Some(children) = self.list(&directory, is_apps)? else {
                 // A scope is stored as JSON, which has only UTF-8.
                 if path.to_str().is_none() {
                     return Err(Error::Forbidden(path));
@@ -251,8 +256,8 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// Returns `None` if the directory is left out, and reports that if it `is_missed`.
-    fn list(&mut self, directory: &Directory, is_missed: bool) -> Result<Option<Vec<DirEntry>>> {
+    /// Returns `None` if the directory is left out.
+    fn list(&mut self, directory: &Directory, is_apps: bool) -> Result<Option<Vec<DirEntry>>> {
         let path = directory.path();
         let entries = if_present(fs::read_dir(directory.pinned())).map_err(about(path))?;
         let entries: io::Result<Vec<_>> = entries.into_iter().flatten().collect();
@@ -272,8 +277,10 @@ impl<'a> Scanner<'a> {
         } else {
             return Ok(Some(entries));
         };
-        if is_missed {
+        if is_apps {
             self.omit(path, reason);
+        } else {
+            self.skipped.insert(path.to_owned());
         }
         Ok(None)
     }

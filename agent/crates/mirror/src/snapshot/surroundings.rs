@@ -24,8 +24,6 @@ const IN_USE_BYTES_MIN: u64 = 1 << 20;
 #[derive(Default)]
 pub(crate) struct Surroundings {
     pub(super) packaged: Files,
-    /// Those of all processes. A database server works in its data directory.
-    pub(super) working_directories: BTreeSet<PathBuf>,
     /// The large files outside the app's trees that a program has open for writing, such as those of another database.
     pub(crate) in_use: BTreeSet<PathBuf>,
 }
@@ -44,9 +42,7 @@ impl Surroundings {
             .extend(cron::hosts_own(uses_cron).map(Path::to_owned));
 
         let mut in_use = BTreeSet::new();
-        let mut working_directories = BTreeSet::new();
         for process in Process::all() {
-            working_directories.extend(process.directory());
             // A process that has just ended has no descriptors.
             for descriptor in process.descriptors().unwrap_or_default() {
                 let path = &descriptor.target;
@@ -63,11 +59,7 @@ impl Surroundings {
                 }
             }
         }
-        Ok(Self {
-            packaged,
-            working_directories,
-            in_use,
-        })
+        Ok(Self { packaged, in_use })
     }
 }
 

@@ -379,6 +379,20 @@ fn a_log_is_left_out_and_a_directory_with_such_a_name_is_not() {
 }
 
 #[test]
+fn a_shells_history_does_not_keep_a_deleted_home_and_a_key_does() {
+    let host = Host::new();
+    let first = host.snapshot(None, "n1", "mkdir ann bob");
+    let second = host.snapshot(Some(&first), "n1", "rmdir ann bob");
+    host.install(&first).unwrap();
+    host.sh("touch ann/.bash_history; mkdir bob/.ssh; touch bob/.ssh/authorized_keys");
+    host.install(&second).unwrap();
+    assert_eq!(
+        host.sh("find * -type f; ls"),
+        "bob/.ssh/authorized_keys bob"
+    );
+}
+
+#[test]
 fn the_lock_of_a_running_certbot_is_left_out() {
     let host = Host::new();
     let head = host.snapshot(None, "n1", "touch composer.lock .certbot.lock");

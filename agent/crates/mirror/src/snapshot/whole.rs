@@ -3,18 +3,21 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use basic_os::host::listing::{children, entries};
 use basic_os::host::names::file_name;
 use bytesize::ByteSize;
 
 use super::entries::Unsorted;
-use super::entry::Name;
+use super::entry::{Name, Owner};
 use super::{Digest, Index, Scope, Store};
 use crate::error::{Error, Result, about};
 use crate::system::System;
 
 const LOGS: &str = "/var/log";
+/// `useradd` gives no account a higher number.
+const ACCOUNT_ID_MAX: u32 = 60_000;
 const LARGEST_NAMED: usize = 8;
 /// A directory's size counts for the one above it at this depth, such as `/var/lib/shop`.
 const GROUP_DEPTH: usize = 3;
@@ -77,6 +80,22 @@ impl Index {
             return Ok(self);
         }
         Ok(self.into_trees())
+    }
+
+    /// A file from an archive, or of a deleted user, has an owner without a name. On another host that number is or may become
+    /// somebody's, who must not get the file. In the app's trees a container may depend on the number, so it stays there.
+    pub(super) fn give_orphans_to_root(&mut self) {
+        let is_orphan = |name: &str| name.parse::<u32>().is_ok_and(|id| id <= ACCOUNT_ID_MAX);
+        let adopted = |name: &str| if is_orphan(name) { "root" } else { name }.to_owned();
+        for (path, entry) in self.entries.iter_mut() {
+            let Owner { user, group } = &*entry.owner;
+            if (is_orphan(user) || is_orphan(group)) && !self.scope.is_apps(path) {
+                entry.owner = Arc::new(Owner {
+                    user: adopted(user),
+                    group: adopted(group),
+                });
+            }
+        }
     }
 
     /// It is equal for snapshots that differ only outside the app's trees.

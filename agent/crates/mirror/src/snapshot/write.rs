@@ -25,6 +25,8 @@ use super::merge::Change;
 use super::scope::TEMPORARY;
 use super::{Owner, Store, disk, scope};
 use crate::error::{Error, Result, about};
+use crate::hosts_own;
+use crate::system::shadow;
 
 /// This host's numbers for the owners in some changes.
 pub(super) struct Accounts(BTreeMap<Owner, paths::Owner>);
@@ -194,7 +196,9 @@ impl Writer<'_> {
             for child in fs::read_dir(directory.pinned()).map_err(about(path))? {
                 let child = child.map_err(about(path))?;
                 let inner = path.join(child.file_name());
+                // The accounts bring their own keys, which are public.
                 if !self.target.contains(&inner)
+                    && !inner.ends_with(shadow::KEYS)
                     && (!is_given_away || child.metadata().map_err(about(&inner))?.uid() != user)
                 {
                     return Err(Error::WouldExpose(inner));
@@ -251,8 +255,12 @@ fn remove(parent: &Directory, path: &Path) -> Result<()> {
             .map_err(about(path))?
             .iter()
             .filter(|name| {
+                // A shell's history would keep the home of a deleted user.
+                let is_history =
+                    name.as_encoded_bytes().starts_with(b".") && hosts_own::has_name(name);
                 scope::is_disposable(name)
-                    || scope::is_output(name) && !directory.join(name.as_os_str()).is_dir()
+                    || (scope::is_output(name) || is_history)
+                        && !directory.join(name.as_os_str()).is_dir()
             })
         {
             discard(&directory, name).map_err(about(path))?;

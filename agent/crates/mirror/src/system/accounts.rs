@@ -140,7 +140,8 @@ impl Accounts {
         self
     }
 
-    /// What takes this host from the accounts of its last snapshot, `base`, to those of the next.
+    /// What takes this host from the accounts of its last snapshot, `base`, to those of the next. What was withdrawn on
+    /// this host since stays so, unless `base` is empty.
     pub(super) fn steps<'a>(
         &'a self,
         base: &'a Self,
@@ -167,16 +168,35 @@ impl Accounts {
             if user.is_none() {
                 steps.push(Step::AddUser(name, wanted));
             }
+            let before = base.users.get(name);
+            // A user that was deleted here returns only as the owner of files.
+            if user.is_none() && before.is_some() {
+                continue;
+            }
             let change = Change {
                 name,
                 user,
-                before: base.users.get(name).filter(|_| user.is_some()),
+                before,
                 wanted,
                 is_own: user.is_some() && own.contains_key(name),
             };
             steps.extend(change.fields().chain(change.groups()).chain(change.keys()));
         }
         steps
+    }
+}
+
+impl Step<'_> {
+    pub(super) fn user(&self) -> Option<&str> {
+        match *self {
+            Self::AddGroup(..) => None,
+            Self::AddUser(user, _)
+            | Self::Set(user, ..)
+            | Self::Join(user, _)
+            | Self::Leave(user, _)
+            | Self::Keys { user, .. }
+            | Self::RemoveUser(user) => Some(user),
+        }
     }
 }
 
@@ -215,7 +235,12 @@ impl<'a> Change<'a> {
 
     fn groups(self) -> impl Iterator<Item = Step<'a>> {
         let has = move |group: &String| self.user.is_some_and(|user| user.groups.contains(group));
-        let joined = self.wanted.groups.iter().filter(move |group| !has(group));
+        let had = move |group: &String| self.before.is_some_and(|user| user.groups.contains(group));
+        let joined = self
+            .wanted
+            .groups
+            .iter()
+            .filter(move |group| !has(group) && !had(group));
         let before = self.before.into_iter().flat_map(|before| &before.groups);
         let left = before.filter(move |group| has(group) && !self.wanted.groups.contains(*group));
         joined
@@ -267,7 +292,7 @@ fn keys_step<'a>(
     wanted: &BTreeSet<&'a str>,
 ) -> Option<Step<'a>> {
     let has = |key: &str| user.is_some_and(|user| user.keys.contains(key));
-    let added = Vec::from_iter(wanted.iter().copied().filter(|key| !has(key)));
+    let added = Vec::from_iter(wanted.difference(before).copied().filter(|key| !has(key)));
     let removed = Vec::from_iter(before.difference(wanted).copied().filter(|key| has(key)));
     (!added.is_empty() || !removed.is_empty()).then_some(Step::Keys {
         user: name,
@@ -424,6 +449,22 @@ mod tests {
         let mut host = Host::new(&["root 0 bash same @team @m", both[1], both[2]], &both);
         host.follow(&["root 0 bash new"]);
         host.assert_has(&["root 0 bash new @m", both[2]]);
+    }
+
+    #[test]
+    fn what_a_lost_writer_has_withdrawn_stays_withdrawn_there_until_an_operator_decides() {
+        let published = ["ann 1000 bash one +sudo @a @b", "bob 1001 bash two @b"];
+        let mut host = Host::new(&[], &published);
+        host.accounts = accounts(&["ann 1000 bash ! @a"]);
+        host.follow(&published);
+        assert!(host.accounts.users["ann"] == accounts(&["ann 1000 bash ! @a"]).users["ann"]);
+        assert!(
+            host.accounts.users["bob"].keys.is_empty()
+                && host.accounts.users["bob"].fields.is_empty()
+        );
+        host.base = Accounts::default();
+        host.follow(&published);
+        host.assert_has(&published);
     }
 
     #[test]

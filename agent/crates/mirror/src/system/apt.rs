@@ -57,7 +57,7 @@ pub fn is_present() -> bool {
 }
 
 /// What this host must do to get from the packages of one snapshot to those of the next.
-pub fn work(base: &Packages, wanted: &Packages) -> Result<Work> {
+pub(super) fn work(base: &Packages, wanted: &Packages) -> Result<Work> {
     Work::between(base, wanted, &dpkg::installed()?, |own, other| {
         let mut comparison = Program::new("dpkg");
         comparison.args(["--compare-versions", own, "lt", other]);
@@ -107,6 +107,11 @@ pub fn carry_out(
     if !arguments.is_empty() {
         let names = Vec::from_iter(arguments.iter().map(String::as_str));
         run_visibly(&[&INSTALL[..], &["-qq", "--"], &names].concat(), hold)?;
+    }
+    let removed = dpkg::removed()?;
+    let purged = Vec::from_iter(work.purge.intersection(&removed).map(String::as_str));
+    if !purged.is_empty() {
+        run_visibly(&[&["dpkg", "--purge", "--"], &purged[..]].concat(), hold)?;
     }
     let is_automatic =
         |name: &&String| work.install[*name].is_automatic && !work.upgraded.contains(*name);

@@ -54,6 +54,15 @@ pub(crate) fn installed() -> Result<Packages> {
     Ok(packages)
 }
 
+/// The packages that were removed and not purged. Database servers are left out, because a purge deletes their data.
+pub(crate) fn removed() -> Result<BTreeSet<String>> {
+    let status = text(STATUS)?;
+    let removed = stanzas(&status).filter(|stanza| {
+        stanza.field("Status").ends_with(" config-files") && stanza.section() != "database"
+    });
+    Ok(removed.map(|stanza| stanza.name().to_owned()).collect())
+}
+
 /// Whether dpkg is changing the host. A file that it has just unpacked is in no package's list yet.
 pub(crate) fn is_working() -> Result<bool> {
     let names = if_present(paths::names(UPDATES)).map_err(about(UPDATES))?;
@@ -65,9 +74,13 @@ pub(crate) fn is_working() -> Result<bool> {
     Ok(age.is_ok_and(|age| age < JOURNAL_AGE_MAX))
 }
 
-/// The packages that have one of these units. The settings of a database server are the site's, and the directories of
+/// The packages that have one of these units. The settings of a database server and of a package with one of the app's
+/// `trees` are the site's, and the directories of
 /// cron and systemd hold the team's lines and units, so those packages are left out.
-pub(crate) fn providers(units: &BTreeSet<String>) -> Result<BTreeSet<String>> {
+pub(crate) fn providers(
+    units: &BTreeSet<String>,
+    trees: &BTreeSet<PathBuf>,
+) -> Result<BTreeSet<String>> {
     let status = text(STATUS)?;
     let databases = stanzas(&status).filter(|stanza| stanza.section() == "database");
     let excepted = BTreeSet::from_iter(databases.map(Stanza::name).chain(["cron", "systemd"]));
@@ -79,7 +92,8 @@ pub(crate) fn providers(units: &BTreeSet<String>) -> Result<BTreeSet<String>> {
                     .parent()
                     .is_some_and(|up| up.ends_with("systemd/system"))
         };
-        if !excepted.contains(package) && lines(list).any(is_wanted) {
+        let is_sites = || lines(list).any(|path| trees.contains(path));
+        if !excepted.contains(package) && lines(list).any(is_wanted) && !is_sites() {
             found.insert(package.to_owned());
         }
     })?;
@@ -99,6 +113,19 @@ impl Files {
         let diversions = text("/var/lib/dpkg/diversions")?;
         files.add(diversions.as_bytes(), false, &mut shared);
         files.hosts_trees.retain(|tree| !shared.contains(tree));
+        files.hashes.sort_unstable();
+        Ok(files)
+    }
+
+    /// All paths of the installed packages that are not among these.
+    pub(crate) fn of_others_than(packages: &Packages) -> Result<Self> {
+        let installed = installed()?;
+        let mut files = Self::default();
+        each_list(|package, list| {
+            if installed.contains_key(package) && !packages.contains_key(package) {
+                files.add(list, true, &mut BTreeSet::new());
+            }
+        })?;
         files.hashes.sort_unstable();
         Ok(files)
     }

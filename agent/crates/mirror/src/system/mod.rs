@@ -32,6 +32,8 @@ pub struct System {
     /// Such as `debian 13 x86_64`.
     platform: String,
     pub packages: Packages,
+    /// The packages that were removed, and have left their settings.
+    removed: BTreeSet<String>,
     pub(crate) accounts: Accounts,
     /// The server's cron runs, so the snapshot has its crontabs.
     pub uses_cron: bool,
@@ -79,9 +81,26 @@ impl System {
         Ok(Self {
             platform: platform()?,
             packages,
+            removed: dpkg::removed()?,
             accounts,
             uses_cron: origin.uses_cron,
         })
+    }
+
+    /// What takes this host's packages from those of `base` to these.
+    pub fn work_after(&self, base: &Self) -> Result<Work> {
+        let mut work = apt::work(&base.packages, &self.packages)?;
+        // dpkg would not bring the settings of a package back that is only removed here, once a snapshot has deleted them.
+        let removed = dpkg::removed()?;
+        let is_purged = |name: &&String| {
+            !self.packages.contains_key(*name)
+                && !self.removed.contains(*name)
+                && !hosts_own::has_package(name)
+                && (removed.contains(*name) || work.remove.contains(*name))
+        };
+        let known = base.packages.keys().chain(&base.removed);
+        work.purge = known.filter(is_purged).cloned().collect();
+        Ok(work)
     }
 
     /// A scan needs only this much, and the capture adds the rest.

@@ -33,6 +33,7 @@ pub struct Work {
     /// Those of them that the host has already.
     pub(super) upgraded: BTreeSet<String>,
     pub(super) remove: BTreeSet<String>,
+    pub(super) purge: BTreeSet<String>,
     pub(super) hold: BTreeSet<String>,
     pub(super) unhold: BTreeSet<String>,
     /// What an operator must install first, each with the reason.

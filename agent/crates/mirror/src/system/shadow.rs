@@ -1,6 +1,6 @@
 //! Reads this host's local accounts, and changes them with the programs of the shadow suite.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use basic_os::account::Names;
 use basic_os::host::mounts::Mounts;
 use basic_os::paths::{self, Draft, Intent, if_present};
-use basic_os::program::Program;
+use basic_os::program::{Failure, Program};
 use tracing::info;
 
 use super::accounts::{Accounts, FIRST_PERSON, Field, Logins, Step, User};
@@ -74,12 +74,24 @@ pub(crate) fn follow(base: &Accounts, target: &Accounts, own: &Logins) -> Result
             } => write_keys(user, &added, &removed)?,
             Step::RemoveUser(name) => {
                 info!(name, "removing an account that the writer has removed");
-                // Without `--force`, a session of the user would keep the account.
-                run(Program::new("userdel").args(["--force", "--", name]))?;
+                remove_user(name)?;
+                // The user's private group has gone too.
+                return follow(base, target, own);
             }
         }
     }
     Ok(())
+}
+
+/// The users that lack here what they have in `target`.
+pub(crate) fn differing(target: &Accounts, own: &Logins) -> Result<BTreeSet<String>> {
+    let (local, none) = (read()?, Accounts::default());
+    let steps = local.steps(&none, target, own);
+    Ok(steps
+        .iter()
+        .filter_map(Step::user)
+        .map(str::to_owned)
+        .collect())
 }
 
 /// The writer's number if it is free here, so that containers and archives find the same owners.
@@ -87,6 +99,18 @@ fn number_option(option: &str, id: u32, taken: &Names) -> Vec<String> {
     let system = (id < FIRST_PERSON).then(|| "--system".to_owned());
     let number = taken.name(id).is_none().then(|| format!("{option}={id}"));
     system.into_iter().chain(number).collect()
+}
+
+fn remove_user(name: &str) -> Result<()> {
+    /// userdel(8) has this code for a user who is logged in.
+    const LOGGED_IN: i32 = 8;
+    match Program::new("userdel").args(["--", name]).run() {
+        Ok(_) => Ok(()),
+        Err(Failure::Exit { status, .. }) if status.code() == Some(LOGGED_IN) => {
+            run(Program::new("userdel").args(["--force", "--", name])).map(drop)
+        }
+        Err(failure) => Err(Error::Program("userdel".to_owned(), failure)),
+    }
 }
 
 fn set(name: &str, field: Field, value: &str) -> Result<()> {
@@ -156,6 +180,10 @@ fn write_keys(name: &str, added: &[&str], removed: &[&str]) -> Result<()> {
         let Some(opened) = if_present(paths::directory(&directory, Intent::Write))? else {
             return Ok(());
         };
+        // An empty file would keep the home of a deleted user from being removed.
+        if text.is_empty() {
+            return fs::remove_file(opened.join(KEYS));
+        }
         // Whoever has the directory can replace the file anyway.
         let owner = paths::Owner::of(&opened.metadata()?);
         let mode = if owner.user == user.id { 0o600 } else { 0o644 };

@@ -9,7 +9,7 @@ use basic_agent_mirror::blueprint::User;
 use basic_agent_mirror::comparison::{Package, Role};
 use basic_agent_mirror::snapshot::Images;
 use basic_agent_mirror::snapshot::{
-    Blob, Index, Overlay, Retained, Store, install_packages, overlay,
+    Blob, Index, Overlay, Retained, Store, Wanted, install_packages, overlay,
 };
 use basic_agent_mirror::system::apt::{self, Others};
 use basic_agent_mirror::system::{Installed, Work};
@@ -61,7 +61,14 @@ impl Piece {
                 Retained::beside(&store, &Index::read(&store, *index)?)?.write(&store)?;
             }
             Self::ServerPackages { index, .. } => {
-                install_packages(&store, *index, &BTreeSet::new(), Others::Wait, hold)?;
+                install_packages(
+                    &store,
+                    *index,
+                    Wanted::All,
+                    &BTreeSet::new(),
+                    Others::Wait,
+                    hold,
+                )?;
             }
             Self::Packages(packages) => {
                 let wanted = packages.iter().map(|(name, package)| {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use basic_agent_mirror::blueprint::Blueprint;
 use basic_agent_mirror::comparison::{Description, DifferenceKind, Item, Role};
 use basic_agent_mirror::snapshot::{Images, Scope};
-use basic_agent_mirror::system::{Packages, Work, apt};
+use basic_agent_mirror::system::{System, Work, apt};
 
 use super::pieces::Piece;
 use crate::error::{Refusal, Result};
@@ -34,7 +34,7 @@ impl Facts {
         let work = scope
             .system
             .as_ref()
-            .map(|system| apt::work(&Packages::new(), &system.packages));
+            .map(|system| system.work_after(&System::default()));
         Ok(Self {
             work: work.transpose()?,
             lacks_engine: images
