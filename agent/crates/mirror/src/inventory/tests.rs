@@ -56,6 +56,7 @@ impl Disk {
     fn scan(&self, entries_max: usize) -> Scan {
         let mounts = Mounts {
             remote: Vec::new(),
+            diskless: Vec::new(),
             points: Vec::new(),
             writable: vec![self.top.clone()],
         };

@@ -376,10 +376,10 @@ mod tests {
                             .insert(field, value.into()),
                     ),
                     Step::Join(name, group) => {
-                        drop(users.get_mut(name).unwrap().groups.insert(group.into()))
+                        users.get_mut(name).unwrap().groups.insert(group.into());
                     }
                     Step::Leave(name, group) => {
-                        drop(users.get_mut(name).unwrap().groups.remove(group))
+                        users.get_mut(name).unwrap().groups.remove(group);
                     }
                     Step::Keys {
                         user,
