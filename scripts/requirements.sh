@@ -140,7 +140,7 @@ require_rust() {
     # Where `cargo install` puts what it builds.
     export PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
     command -v cargo >/dev/null && return
-    echo "cargo is missing; Rust 1.95 or newer comes from https://rustup.rs:" >&2
+    echo "cargo is missing; Rust 1.100 or newer comes from https://rustup.rs:" >&2
     echo "  curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh" >&2
     return 1
 }

@@ -8,16 +8,12 @@ use std::process::ExitCode;
 use basic_agent::agent;
 use basic_agent_cli::Cli;
 use clap::Parser as _;
-use tikv_jemalloc_ctl::{Access as _, AsName as _};
 use tikv_jemallocator::Jemalloc;
 
 /// A write makes dozens of short-lived allocations, most of which are freed on another thread.
 /// jemalloc handles that faster than glibc's allocator, and uses hardly more memory.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
-
-/// How long freed pages stay resident. With jemalloc's default of 10 s, a burst of writes holds 40 MiB more.
-const DECAY_MILLISECONDS: isize = 1000;
 
 fn main() -> ExitCode {
     if let Some(commit) = option_env!("BUILD_COMMIT") {
@@ -26,10 +22,6 @@ fn main() -> ExitCode {
     if let Err(error) = basic_os::capabilities::drop_setuid_unless_root() {
         let _ = writeln!(io::stderr(), "error: cannot give up CAP_SETUID: {error}");
         return ExitCode::FAILURE;
-    }
-    // The default for new arenas, and the one arena that exists. A failure leaves jemalloc's default.
-    for setting in ["arenas.dirty_decay_ms\0", "arena.0.dirty_decay_ms\0"] {
-        let _ = setting.name().write(DECAY_MILLISECONDS);
     }
     // Exits with code 2 and a hint on a usage error, and with 0 after printing help.
     let cli = Cli::parse();

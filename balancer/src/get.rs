@@ -4,7 +4,6 @@
 //! [`get`] connects to a [`Target`] and reads the whole response. [`Get::head`] is for a caller that has opened the
 //! connection itself, and needs no body. Neither follows a redirect, and the path is sent as it is.
 
-use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
@@ -135,7 +134,7 @@ impl HttpResponse {
 }
 
 /// Drives a connection and never returns. The pending request reports the outcome.
-pub(crate) async fn drive(connection: impl Future<Output = hyper::Result<()>>) -> Infallible {
+pub(crate) async fn drive(connection: impl Future<Output = hyper::Result<()>>) -> ! {
     // An error here has been handed to the waiting request.
     let _ = connection.await;
     std::future::pending().await

@@ -60,7 +60,7 @@ impl Latency {
         // The closure always returns `Some`, so this cannot fail.
         let _ = self
             .average
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
     /// The average in seconds; `None` before the first response.

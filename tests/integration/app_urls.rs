@@ -1,6 +1,5 @@
 //! Servers that do not use plain HTTP over TCP, or that other hosts cannot reach directly.
 
-use std::convert::Infallible;
 use std::fs;
 use std::sync::Arc;
 
@@ -61,7 +60,7 @@ async fn serves_everywhere(cluster: &Cluster, url: &str, more: &str) -> Vec<Node
 /// A gRPC handler that echoes the message and adds a status trailer.
 async fn echo(
     call: Request<Incoming>,
-) -> Result<Response<impl hyper::body::Body<Data = Bytes, Error = Infallible>>, Infallible> {
+) -> Result<Response<impl hyper::body::Body<Data = Bytes, Error = !>>, !> {
     let body = call.into_body().collect().await.map(|body| body.to_bytes());
     let end = HeaderMap::from_iter([(
         "grpc-status".parse().unwrap(),
@@ -126,7 +125,9 @@ async fn a_unix_socket_server_responds_through_every_proxy() {
 async fn a_tls_server_responds_through_every_proxy() {
     let made = rcgen::generate_simple_self_signed(["jobs.example".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
-    let mut config = ServerConfig::builder()
+    let mut config = ServerConfig::builder_with_provider(basic_peer::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_no_client_auth()
         .with_single_cert(vec![made.cert.der().clone()], key)
         .unwrap();

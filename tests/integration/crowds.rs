@@ -25,7 +25,7 @@ async fn spread(cluster: &Cluster, requests: u32) -> BTreeMap<String, u32> {
     let ask = async || {
         let mut answering: BTreeMap<String, u32> = BTreeMap::new();
         while left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
                 left.checked_sub(1)
             })
             .is_ok()

@@ -313,7 +313,10 @@ fn renew(directory: &Path) -> Arc<ClientConfig> {
     fs::write(directory.join("www.pem"), made.cert.pem()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone()).unwrap();
-    let trusting = ClientConfig::builder().with_root_certificates(roots);
+    let trusting = ClientConfig::builder_with_provider(basic_peer::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots);
     Arc::new(trusting.with_no_client_auth())
 }
 

@@ -477,9 +477,7 @@ impl World {
                 // Some partitions are one-way.
                 if self.random.random_bool(0.3) {
                     for a in 0..self.nodes.len() {
-                        for b in 0..a {
-                            self.cut[a][b] = false;
-                        }
+                        self.cut[a][..a].fill(false);
                     }
                 }
                 self.after_about(self.options.partition_interval / 2, Event::Heal);

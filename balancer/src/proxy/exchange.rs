@@ -442,7 +442,10 @@ impl<R: AsyncRead + Unpin, W: Recipient> Exchange<'_, R, W> {
             is_call: false,
             closes,
             request_id: Some(&self.notes.id),
-            page: Some(&self.worker.error_page).filter(|_| self.properties.prefers_html),
+            page: self
+                .properties
+                .prefers_html
+                .then_some(&self.worker.error_page),
         };
         write(&mut response, &info);
         account.status.set(status);

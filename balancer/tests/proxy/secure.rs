@@ -19,6 +19,7 @@ pub(crate) fn certificate() -> (ServerConfig, ClientConfig) {
     let parameters = CertificateParams::new(["localhost".to_owned()]).unwrap();
     let certificate = parameters.self_signed(&key).unwrap().der().clone();
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+    #[expect(deprecated, reason = "the agent uses ring too")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()

@@ -53,7 +53,7 @@ pub fn restore_mask(copy: impl AsFd, mode: u32) -> io::Result<()> {
     let Some(mut acl) = read(|buffer| fgetxattr(&copy, ATTRIBUTE, buffer))? else {
         return Ok(());
     };
-    for entry in acl[HEADER_BYTES..].chunks_exact_mut(ENTRY_BYTES) {
+    for entry in acl[HEADER_BYTES..].as_chunks_mut::<ENTRY_BYTES>().0 {
         match entry[0] {
             OWNING_GROUP => entry[2] = ((mode >> 3) & 0o7) as u8,
             MASK => entry[2] = mask,
@@ -68,7 +68,7 @@ pub fn restore_mask(copy: impl AsFd, mode: u32) -> io::Result<()> {
 fn narrow(mode: u32, acl: &[u8]) -> u32 {
     let mask = (mode >> 3) & 0o7;
     let (mut group, mut others) = (mask, mode & 0o7);
-    for entry in acl[HEADER_BYTES..].chunks_exact(ENTRY_BYTES) {
+    for entry in acl[HEADER_BYTES..].as_chunks::<ENTRY_BYTES>().0 {
         let rights = u32::from(entry[2]) & mask;
         if matches!(entry[0], NAMED_USER | OWNING_GROUP) {
             group &= rights;

@@ -315,7 +315,11 @@ impl Tls {
     }
 }
 
-/// The crypto provider for all TLS in this crate.
+/// The crypto provider for the agent's TLS.
+#[expect(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange, and the alternative would add aws-lc to the build"
+)]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -50,7 +50,7 @@ pub use accept::{Incoming, Limits, Routes, ServeError};
 pub use bind::{BindError, Listener, PeerPort, Transport};
 pub use certificate_files::{CertificateFileError, CertificateFiles, read_roots, watch_files};
 pub use connect::{ConnectError, Connector};
-pub use credentials::{Credentials, CredentialsError};
+pub use credentials::{Credentials, CredentialsError, provider};
 pub use handshake::Refusal;
 pub use invitation::{Invitation, Invitations, RedeemError};
 pub use name::PeerName;

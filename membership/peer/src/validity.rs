@@ -20,7 +20,10 @@ pub struct Validity {
 impl Validity {
     /// `None` unless `der` is an X.509 certificate.
     pub fn of(der: &[u8]) -> Option<Self> {
-        let validity = Certificate::from_der(der).ok()?.tbs_certificate.validity;
+        let validity = *Certificate::from_der(der)
+            .ok()?
+            .tbs_certificate()
+            .validity();
         Some(Self {
             not_before: validity.not_before.to_system_time(),
             not_after: validity.not_after.to_system_time(),

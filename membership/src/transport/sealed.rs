@@ -170,7 +170,7 @@ pub(crate) fn seal(
         msg: &plain,
         aad: &frame,
     };
-    let sealed = key.cipher.encrypt(XNonce::from_slice(&nonce), payload);
+    let sealed = key.cipher.encrypt(&XNonce::from(nonce), payload);
     let sealed = sealed.map_err(|_| SealError::TooLong)?;
     frame.extend_from_slice(&nonce);
     frame.extend_from_slice(&sealed);
@@ -198,7 +198,8 @@ pub(crate) fn open(keyring: &Keyring, frame: &[u8]) -> Result<Opened, OpenError>
         msg: sealed,
         aad: bound,
     };
-    let plain = cipher.decrypt(XNonce::from_slice(nonce), payload);
+    let nonce = XNonce::try_from(nonce).map_err(|_| OpenError::NotGossip)?;
+    let plain = cipher.decrypt(&nonce, payload);
     let plain = plain.map_err(|_| OpenError::Forged)?;
     let (envelope, in_use, packing, body) = read_envelope(&plain).ok_or(OpenError::Envelope)?;
     let body = match packing {

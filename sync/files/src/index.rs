@@ -147,7 +147,7 @@ impl Index {
     pub(crate) fn after(&self, position: u64) -> io::Result<(Vec<(Key, Record)>, u64)> {
         let range = (Bound::Excluded(position), Bound::Unbounded);
         let mut keys = BTreeMap::new();
-        let stored = self.tables()?.feed.range::<u64>(range);
+        let stored = self.tables()?.feed.range(range);
         for item in stored.map_err(io::Error::other)?.take(PAGE) {
             let (position, key) = item.map_err(io::Error::other)?;
             keys.insert(position.value(), key.value().to_vec());
@@ -178,7 +178,7 @@ impl Index {
         );
         let recent = self.changes.range::<[u8], _>(range).rev().take(PAGE);
         let mut keys: Vec<_> = recent.map(|(key, _)| key.clone()).collect();
-        let stored = self.tables()?.records.range::<&[u8]>(range);
+        let stored = self.tables()?.records.range(range);
         for item in stored.map_err(io::Error::other)?.rev().take(PAGE) {
             keys.push(item.map_err(io::Error::other)?.0.value().to_vec());
         }

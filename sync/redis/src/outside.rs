@@ -47,9 +47,9 @@ impl Admission {
 
 /// `settings` has each name before its value.
 fn judge(settings: &[Vec<u8>], lacks_password: bool) -> Result<()> {
-    for pair in settings.chunks_exact(2) {
-        let name = String::from_utf8_lossy(&pair[0]);
-        let cause = match &pair[1][..] {
+    for [name, value] in settings.as_chunks().0 {
+        let name = String::from_utf8_lossy(name);
+        let cause = match &value[..] {
             b"yes" if name == "protected-mode" && lacks_password => {
                 "protected-mode is on and the default user has no password".to_owned()
             }

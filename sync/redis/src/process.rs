@@ -1,6 +1,5 @@
 //! Keeps the server running.
 
-use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
@@ -90,7 +89,7 @@ impl Redis {
         *process = None;
     }
 
-    async fn run_server(&self, process: &mut Option<Process>, port: u16) -> Result<Infallible> {
+    async fn run_server(&self, process: &mut Option<Process>, port: u16) -> Result<!> {
         debug_assert!(process.is_none(), "the last server has stopped");
         if server::open(&self.0.config).await.is_ok() {
             let message = format!("another server uses {}", self.0.config.data_dir.display());
@@ -180,7 +179,7 @@ impl Redis {
     }
 
     /// Distinguishes a server that is stopped from one that is busy.
-    async fn watch_process(&self, id: Option<i32>) -> Result<Infallible> {
+    async fn watch_process(&self, id: Option<i32>) -> Result<!> {
         loop {
             pace::tick(WATCH_INTERVAL).await;
             let seen = self

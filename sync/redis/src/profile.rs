@@ -54,7 +54,11 @@ impl Settings {
     /// Reads the replies to `CONFIG GET` and `ACL LIST`.
     pub(super) fn parse(config: &str, users: &str) -> Self {
         let lines = Vec::from_iter(config.lines());
-        let settings = (lines.chunks_exact(2)).map(|pair| (pair[0].to_owned(), pair[1].to_owned()));
+        let settings = lines
+            .as_chunks()
+            .0
+            .iter()
+            .map(|&[name, value]| (name.to_owned(), value.to_owned()));
         let users = users.lines().filter_map(|line| {
             let (name, rules) = line.strip_prefix(USER)?.split_once(' ')?;
             Some((format!("{USER}{name}"), without_default_flag(rules)))

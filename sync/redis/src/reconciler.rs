@@ -1,6 +1,5 @@
 //! Observes a running server, and brings it to the view's goal after each observation.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
@@ -74,7 +73,7 @@ impl<'a> Reconciler<'a> {
         }
     }
 
-    pub(super) async fn run(mut self) -> Result<Infallible> {
+    pub(super) async fn run(mut self) -> Result<!> {
         let mut last_step = Instant::now();
         let mut misses = 0;
         loop {

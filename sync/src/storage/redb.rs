@@ -388,7 +388,7 @@ fn database_in(
     cache_bytes: usize,
     bootstrapping: &Arc<AtomicBool>,
 ) -> Result<Database, DatabaseError> {
-    builder(cache_bytes).create_with_backend(Runs::new(file, path, bootstrapping.clone())?)
+    builder(cache_bytes).create_with_backend(Runs::new(file, path, bootstrapping.clone()))
 }
 
 fn builder(cache_bytes: usize) -> Builder {
@@ -584,11 +584,7 @@ impl<T: ReadableTable<&'static [u8], &'static [u8]>> Reader for Tables<T> {
             Bound::Included(from),
             to.map_or(Bound::Unbounded, Bound::Excluded),
         );
-        for pair in self
-            .of(table)
-            .range::<&[u8]>(bounds)
-            .map_err(storage_error)?
-        {
+        for pair in self.of(table).range(bounds).map_err(storage_error)? {
             let (key, value) = pair.map_err(storage_error)?;
             if let ControlFlow::Break(()) = visit(key.value(), value.value()) {
                 break;

@@ -1,6 +1,6 @@
 //! Locates the executables that cargo built.
 //!
-//! A test suite runs from `target/PROFILE/deps/` and a command from `target/PROFILE/`. Both use the
+//! A test suite runs from `target/PROFILE/build/PACKAGE/HASH/out/` and a command from `target/PROFILE/`. Both use the
 //! executables in `target/PROFILE/`, unless [`DIRECTORY_VARIABLE`] names another directory. Nothing
 //! is built here: a missing executable is an error that explains how to build it.
 
@@ -93,9 +93,11 @@ impl Binaries {
 pub fn directory_of_this_build() -> Result<PathBuf, BinariesError> {
     let executable = std::env::current_exe().map_err(BinariesError::CurrentExecutable)?;
     let directory = executable.parent().unwrap_or(Path::new("."));
-    let directory = match directory.ends_with("deps") {
-        true => directory.parent().unwrap_or(directory),
-        false => directory,
+    let directory = match directory.ancestors().nth(3) {
+        Some(build) if directory.ends_with("out") && build.ends_with("build") => {
+            build.parent().unwrap_or(directory)
+        }
+        _ => directory,
     };
     Ok(directory.to_owned())
 }

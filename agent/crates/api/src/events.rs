@@ -3,7 +3,6 @@
 //! The stream reads the journal at the client's pace, so nothing is queued for a slow client. If a client falls
 //! behind the journal's retention, the stream ends with a comment that explains why.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -231,7 +230,7 @@ impl Follower {
     }
 
     /// The first event carries only the cursor, so that a client that sees no event can resume all the same.
-    fn stream(self, watching: WatchPermit) -> impl Stream<Item = Result<Event, Infallible>> {
+    fn stream(self, watching: WatchPermit) -> impl Stream<Item = Result<Event, !>> {
         let first = progress(self.cursor, "following");
         let events = stream::unfold((self, watching), |(mut follower, watching)| async move {
             let event = follower.next().await?;

@@ -8,7 +8,6 @@
 //! [`Connections`] issues permits to new connections, and [`WatchSlot`] upgrades them to watches. Only the acceptor ever
 //! waits.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
@@ -73,9 +72,9 @@ pub(super) struct WatchSlot {
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for WatchSlot {
-    type Rejection = Infallible;
+    type Rejection = !;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, !> {
         Ok(Self {
             watches: parts
                 .extensions

@@ -1,7 +1,6 @@
 //! Serves API connections with a connection limit (`limits.rs`), a request header timeout, a write timeout
 //! (`write_timeout.rs`) and a shutdown timeout. Requests that `guard.rs` or `access` reject never reach the routes.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -151,7 +150,7 @@ impl Connection {
     ) {
         let service = service_fn(|request| {
             self.respond(request)
-                .map(|result| Ok::<_, Infallible>(result.into_response()))
+                .map(|result| Ok::<_, !>(result.into_response()))
         });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())

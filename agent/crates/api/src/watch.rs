@@ -3,7 +3,6 @@
 //! With `from=snapshot`, the current documents come first, as events without an id, so a client that disconnects
 //! during the snapshot starts over. A [`SNAPSHOT_END`] event then gives the id to resume from, and changes follow.
 
-use std::convert::Infallible;
 use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -159,7 +158,7 @@ impl Sending {
         snapshot: Option<Snapshot>,
         watch: Watch,
         watching: WatchPermit,
-    ) -> impl Stream<Item = Result<Bytes, Infallible>> {
+    ) -> impl Stream<Item = Result<Bytes, !>> {
         // The first event carries only the cursor, so that a client that sees no change can
         // resume all the same.
         let first = match &snapshot {

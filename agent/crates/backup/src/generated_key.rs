@@ -4,7 +4,6 @@
 //! has made it. A node that lacks it asks the others. The first key is derived from the cluster secret, one way, so
 //! nodes that start together make the same. A later rotation of the secret does not change it.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -133,7 +132,7 @@ impl GeneratedKey {
     }
 
     /// Lets all nodes know once the key has been printed on this one.
-    pub(crate) async fn report_printing(&self, records: &Records) -> Infallible {
+    pub(crate) async fn report_printing(&self, records: &Records) -> ! {
         let _ = self.is_stored.subscribe().wait_for(|it| *it).await.is_ok();
         while !is_recorded(records) {
             if self.data_dir.join(PRINTED_FILE_NAME).exists()

@@ -5,7 +5,6 @@
 //! mirror-parts/NAME-SERIES   an object to which versions refer
 //! ```
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,11 +34,7 @@ struct OwnSeries<'a> {
 }
 
 /// The mirror has secrets, so the place must have a key.
-pub(crate) async fn keep(
-    place: &Place,
-    series: Series<'_>,
-    keeper: Option<&Arc<dyn Keeper>>,
-) -> Infallible {
+pub(crate) async fn keep(place: &Place, series: Series<'_>, keeper: Option<&Arc<dyn Keeper>>) -> ! {
     match keeper {
         Some(keeper) => keeper.clone().keep(&OwnSeries { place, series }).await,
         None => std::future::pending().await,

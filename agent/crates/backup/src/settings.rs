@@ -2,7 +2,6 @@
 //!
 //! A version is [`Choices`] in JSON.
 
-use std::convert::Infallible;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -41,7 +40,7 @@ pub(crate) async fn keep(
     series: Series<'_>,
     mut settings: watch::Receiver<Loaded>,
     report: impl Fn(Option<String>),
-) -> Infallible {
+) -> ! {
     loop {
         let loaded = settings.borrow_and_update().clone();
         let files = files_of(&loaded);

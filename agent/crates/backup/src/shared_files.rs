@@ -3,7 +3,6 @@
 //! A version is a digest of the records (32 bytes), and a backup of their collections. A recovery merges that with
 //! the scheduled backup's documents, so the newer of the two wins without a clock.
 
-use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
@@ -65,7 +64,7 @@ impl SharedFiles {
         place: &Place,
         series: Series<'_>,
         report: impl Fn(Option<String>),
-    ) -> Infallible {
+    ) -> ! {
         loop {
             let mut changes = TABLES.map(|table| self.records.changes(table));
             let began = Instant::now();

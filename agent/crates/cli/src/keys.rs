@@ -270,7 +270,7 @@ fn progress(view: &KeyRing, id: &str) -> Progress {
     let users_of = |key: &str| live(view).all(|member| stage(member, key) == IN_USE);
     let is_known = view.keys.iter().any(|key| key.id == id);
     // Another key counts as later only if the contacted node has both and reports it as the newest.
-    let later = Some(view.newest.as_str()).filter(|_| is_known);
+    let later = is_known.then_some(view.newest.as_str());
     let candidates = [Some(id), later].into_iter().flatten();
     let used = candidates
         .filter(|_| live(view).next().is_some())

@@ -91,7 +91,7 @@ fn table(members: &List, now: SystemTime) -> Table {
         let state = &member.state;
         // For an agent that is down, the app's health is only its last report, so it is not shown.
         let is_gone = member.live == Some(false) && member.agent;
-        let app_report = Some(&member.app).filter(|_| !is_gone);
+        let app_report = (!is_gone).then_some(&member.app);
         let (app, app_colour) = match app_report.and_then(|app| app.healthy) {
             Some(true) => ("healthy", Some(Colour::Good)),
             Some(false) => ("unhealthy", Some(Colour::Bad)),

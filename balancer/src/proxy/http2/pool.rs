@@ -184,6 +184,10 @@ impl StreamSlot {
     }
 
     /// Sends a request. The error returns the request if none of it was sent.
+    #[expect(
+        clippy::result_large_err,
+        reason = "the error is hyper's, and holds the request"
+    )]
     pub(super) fn send(
         &self,
         request: Request<CallUpload>,

@@ -1,6 +1,5 @@
 //! HTTP/2 test peers: a hyper client, a raw frame client and a server.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,7 +19,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use super::soon;
 
 /// The body of a request, however it is made.
-pub(crate) type Body = UnsyncBoxBody<Bytes, Infallible>;
+pub(crate) type Body = UnsyncBoxBody<Bytes, !>;
 
 /// A body that is complete from the start.
 pub(crate) fn whole(body: impl Into<Bytes>) -> Body {
@@ -242,7 +241,7 @@ impl Http2Server {
                 let service = service_fn(move |request| {
                     asked.fetch_add(1, Ordering::SeqCst);
                     let answer = answer(request);
-                    async move { Ok::<_, Infallible>(answer.await) }
+                    async move { Ok::<_, !>(answer.await) }
                 });
                 let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
                 serving.spawn(server.serve_connection(TokioIo::new(stream), service));

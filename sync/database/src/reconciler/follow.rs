@@ -343,7 +343,7 @@ impl Reconciler {
                 })?;
             }
         };
-        let Err::<std::convert::Infallible, _>(error) = following.await;
+        let Err::<!, _>(error) = following.await;
         error
     }
 

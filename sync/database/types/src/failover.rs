@@ -86,7 +86,7 @@ impl Failover {
             false => "this node cannot reach a majority of the voters",
         };
         let message = format!("writes are refused because {cause}; waiting for {nodes}");
-        Some(Error::new(Code::NoWriter, message)).filter(|_| !nodes.is_empty())
+        (!nodes.is_empty()).then(|| Error::new(Code::NoWriter, message))
     }
 
     /// A hung disk or the failure to store the record, which only that node knows of.

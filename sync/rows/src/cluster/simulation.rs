@@ -301,7 +301,7 @@ impl World {
                 .term
                 .map_or(Some(Ok(())), |term| view.verdict(&term, Some(write)));
             self.acknowledged
-                .extend(Some(held.id).filter(|_| verdict == Some(Ok(()))));
+                .extend((verdict == Some(Ok(()))).then_some(held.id));
             verdict.is_none()
         });
     }

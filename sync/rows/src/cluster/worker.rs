@@ -266,7 +266,7 @@ impl Worker {
             let has_remnants = replica.remove_remnants()?;
             if let Some(seen) = self.last_seen.take() {
                 let has_tables = has_remnants || replica.has_table_of(&seen);
-                self.former = Some(seen).filter(|_| has_tables && replica.head.lineage.is_none());
+                self.former = (has_tables && replica.head.lineage.is_none()).then_some(seen);
             }
             replica.policy.update(&self.database.view());
             *self.database.0.recent.lock() = Default::default();

@@ -112,7 +112,7 @@ impl Replica {
             ..Step::to(label, theirs)
         };
         let Some(target) = theirs.replicated() else {
-            return Ok(Some(step).filter(|_| theirs.epoch > epoch));
+            return Ok((theirs.epoch > epoch).then_some(step));
         };
         if self.excludes(label) {
             return Err(exclusions_differ(label));

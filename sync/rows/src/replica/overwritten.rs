@@ -114,13 +114,13 @@ impl Journal {
         let (mut items, mut bytes) = (Vec::new(), 0);
         self.read(0, |item, length| {
             bytes += length;
-            items.extend(Some(item).filter(|_| bytes <= LISTED_BYTES_MAX));
+            items.extend((bytes <= LISTED_BYTES_MAX).then_some(item));
         })?;
         let rest = format!(
             "the list is incomplete and cannot be cleared; read {} there, and then delete it",
             self.path.display()
         );
-        Ok((items, Some(rest).filter(|_| bytes > LISTED_BYTES_MAX)))
+        Ok((items, (bytes > LISTED_BYTES_MAX).then_some(rest)))
     }
 
     pub(crate) fn clear(&mut self) -> Result<()> {

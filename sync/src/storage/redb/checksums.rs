@@ -164,16 +164,12 @@ impl<T: ReadableTable<&'static [u8], &'static [u8]>> Reader for Checked<T> {
         let first = sum_key(table, from);
         let end = to.map_or_else(|| vec![table.index_u8() + 1], |to| sum_key(table, to));
         let bounds = (Bound::Included(&first[..]), Bound::Excluded(&end[..]));
-        let mut sums = self.sums.range::<&[u8]>(bounds).map_err(storage_error)?;
+        let mut sums = self.sums.range(bounds).map_err(storage_error)?;
         let bounds = (
             Bound::Included(from),
             to.map_or(Bound::Unbounded, Bound::Excluded),
         );
-        let mut rows = self
-            .rows
-            .of(table)
-            .range::<&[u8]>(bounds)
-            .map_err(storage_error)?;
+        let mut rows = self.rows.of(table).range(bounds).map_err(storage_error)?;
         let mut next_row = || rows.next().transpose().map_err(storage_error);
         let mut next_sum = || sums.next().transpose().map_err(storage_error);
         loop {

@@ -20,7 +20,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, IoSlice};
+use std::io::IoSlice;
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use redb::backends::FileBackend;
-use redb::{BackendError, DatabaseError, StorageBackend};
+use redb::{BackendError, StorageBackend};
 use rustix::io::pwritev;
 
 /// redb's smallest page size; larger pages are multiples of it. Direct I/O also requires sizes,
@@ -85,16 +85,12 @@ struct AlignedBuffer {
 
 impl Runs {
     /// `path` is the path of `file`. `bootstrapping` is set while a snapshot is being installed.
-    pub(super) fn new(
-        file: File,
-        path: &Path,
-        bootstrapping: Arc<AtomicBool>,
-    ) -> Result<Self, DatabaseError> {
-        Ok(Self {
+    pub(super) fn new(file: File, path: &Path, bootstrapping: Arc<AtomicBool>) -> Self {
+        Self {
             direct: open_direct(path),
             bootstrapping,
-            ..Self::over(FileBackend::new(file)?)
-        })
+            ..Self::over(FileBackend::new(file))
+        }
     }
 }
 
@@ -128,7 +124,7 @@ impl<F: StorageBackend> Runs<F> {
     }
 
     /// Flushes all buffered pages. The returned guard blocks other writers.
-    fn write_out(&self) -> io::Result<MutexGuard<'_, ()>> {
+    fn write_out(&self) -> Result<MutexGuard<'_, ()>, BackendError> {
         let writing = self.writing.lock();
         let flushing = self.waiting.lock().start_flush();
         let written = self.write_pages(&flushing);
@@ -137,7 +133,7 @@ impl<F: StorageBackend> Runs<F> {
         written.map(|()| writing)
     }
 
-    fn write_pages(&self, pages: &Pages) -> io::Result<()> {
+    fn write_pages(&self, pages: &Pages) -> Result<(), BackendError> {
         let bootstrapping = self.bootstrapping.load(Ordering::Relaxed);
         let direct = self.direct.as_ref().filter(|_| bootstrapping);
         let most = direct.map_or(RUN_PAGES, |_| DIRECT_RUN_PAGES);
@@ -250,11 +246,11 @@ impl AlignedBuffer {
 }
 
 impl<F: StorageBackend> StorageBackend for Runs<F> {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let waits = self.waiting.lock().read(offset, out);
         match waits {
             Some(true) => return Ok(()),
@@ -264,17 +260,17 @@ impl<F: StorageBackend> StorageBackend for Runs<F> {
         self.file.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let _writing = self.write_out()?;
         self.file.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         drop(self.write_out()?);
         self.file.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let page_bytes = PAGE_BYTES as u64;
         if !offset.is_multiple_of(page_bytes) || !data.len().is_multiple_of(PAGE_BYTES) {
             // The header, which is synced at once.
@@ -283,7 +279,7 @@ impl<F: StorageBackend> StorageBackend for Runs<F> {
         }
         let is_full = {
             let mut waiting = self.waiting.lock();
-            for (number, page) in (offset / page_bytes..).zip(data.chunks_exact(PAGE_BYTES)) {
+            for (number, page) in (offset / page_bytes..).zip(data.as_chunks::<PAGE_BYTES>().0) {
                 waiting.newest.put(number, page);
             }
             waiting.newest.slots.len() > PAGES_MAX
@@ -294,7 +290,7 @@ impl<F: StorageBackend> StorageBackend for Runs<F> {
         Ok(())
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         // Unsynced data need not survive, so no sync follows.
         let written = self.write_out().map(drop);
         self.file.close().and(written)

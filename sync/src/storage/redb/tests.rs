@@ -312,7 +312,7 @@ fn needs_full_repair(path: &Path) -> bool {
     let mut builder = builder(CACHE);
     builder.set_repair_callback(move |_| noted.store(true, Ordering::SeqCst));
     let file = fs::File::options().read(true).write(true).open(path);
-    let opened = builder.create_with_backend(FileBackend::new(file.unwrap()).unwrap());
+    let opened = builder.create_with_backend(FileBackend::new(file.unwrap()));
     drop(opened.unwrap());
     whole.load(Ordering::SeqCst)
 }

@@ -115,10 +115,9 @@ fn origin<'a>(object: &'a str, file: &'a str) -> &'a str {
     if file.starts_with("/rustc/") || file.starts_with("/rust/") {
         return "std";
     }
-    // A crate's bundled C code is compiled in `PACKAGE-HASH/out/`.
+    // A crate's bundled C code is compiled in `PACKAGE/HASH/out/`.
     if let Some((folder, _)) = file.split_once("/out/") {
-        let folder = folder.rsplit('/').next().unwrap_or_default();
-        return folder.rsplit_once('-').map_or(folder, |(name, _)| name);
+        return folder.rsplit('/').nth(1).unwrap_or(folder);
     }
     // A workspace crate is identified by its directory.
     let (folder, _) = file.rsplit_once("/src/").unwrap_or_default();
@@ -193,7 +192,7 @@ totals: 1152
 
     #[test]
     fn c_code_is_attributed_to_the_package_that_bundles_it() {
-        let file = "/release/build/tikv-jemalloc-sys-1f2e/out/build/src/arena.c";
+        let file = "/release/build/tikv-jemalloc-sys/1f2e/out/build/src/arena.c";
         assert_eq!(origin("basic-agent", file), "tikv-jemalloc-sys");
         assert_eq!(origin("basic-agent", "???"), "other");
     }

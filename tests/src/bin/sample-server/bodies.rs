@@ -1,7 +1,6 @@
 //! Test response bodies: a request echo, a body of a given size, and a slow stream.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,7 +64,7 @@ pub(crate) fn pattern(length: u64) -> Body {
     Body::from_stream(pattern_chunks(length))
 }
 
-fn pattern_chunks(length: u64) -> impl Stream<Item = Result<Bytes, Infallible>> + Send {
+fn pattern_chunks(length: u64) -> impl Stream<Item = Result<Bytes, !>> + Send {
     // 251 is prime, so a lost or duplicated chunk shifts the pattern.
     stream::unfold(0_u64, move |sent| async move {
         let left = usize::try_from(length - sent)
@@ -102,7 +101,7 @@ pub(crate) async fn stream(Query(query): Query<StreamQuery>) -> Response {
         if event > 0 {
             tokio::time::sleep(interval).await;
         }
-        Ok::<_, Infallible>(Bytes::from(format!(
+        Ok::<_, !>(Bytes::from(format!(
             "id: {event}\ndata: {{\"event\":{event}}}\n\n"
         )))
     });

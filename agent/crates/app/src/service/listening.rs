@@ -183,7 +183,7 @@ impl Service {
     /// A store that cannot be read has a finding of its own. The service is then ready once it runs.
     fn usual(&self) -> Usual {
         let program = self.program().to_owned();
-        let records = Some(&self.context.records).filter(|_| self.kind == ServiceKind::Service);
+        let records = (self.kind == ServiceKind::Service).then_some(&self.context.records);
         let stored = records.and_then(|records| records.get::<Usual>(TABLE, &self.name).ok()?);
         let mut usual = stored
             .filter(|usual| usual.program == program)

@@ -1,6 +1,5 @@
 //! Keeps the systemd units of the app or a service in order, and follows their state and their journal.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::io;
 use std::time::{Duration, Instant, SystemTime};
@@ -73,9 +72,9 @@ impl Service {
     }
 
     /// Notices the launches that systemd makes by itself, or for an operator.
-    pub(super) async fn follow_unit(&self) -> Infallible {
+    pub(super) async fn follow_unit(&self) -> ! {
         if self.unit().is_none() || self.has_schedule {
-            return pending().await;
+            pending::<!>().await;
         }
         loop {
             let mut validity = Validity::begin(POLL_INTERVAL);

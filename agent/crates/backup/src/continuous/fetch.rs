@@ -114,7 +114,7 @@ impl Storage {
             moment: Timestamp::from_millisecond(mark.began.unwrap_or(mark.time)).map_err(other)?,
             database,
             end: mark.database,
-            files: Some(files).filter(|_| mark.files.is_some()),
+            files: mark.files.is_some().then_some(files),
             omitted: (mark.files.into_iter().flat_map(|files| files.omitted))
                 .chain(mark.omits_redis.then(|| {
                     format!(

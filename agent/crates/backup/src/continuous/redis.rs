@@ -7,7 +7,6 @@
 //!
 //! Only the last two are kept. They are not in the chunk store, because a busy Redis changes most of its chunks.
 
-use std::convert::Infallible;
 use std::fs::File;
 use std::future::pending;
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write};
@@ -48,9 +47,9 @@ struct Snapshot {
 }
 
 impl Continuous {
-    pub(super) async fn keep_redis(&self) -> Infallible {
+    pub(super) async fn keep_redis(&self) -> ! {
         let Some(redis) = &self.redis else {
-            return pending().await;
+            pending::<!>().await;
         };
         loop {
             let began = Instant::now();

@@ -2,7 +2,6 @@
 //!
 //! A chain goes on until its successor has a restorable moment, so a new base copy leaves no gap.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -82,7 +81,7 @@ impl Continuous {
         self: &Arc<Self>,
         entry: &Entry,
         changes: &mut watch::Receiver<()>,
-    ) -> Result<Infallible> {
+    ) -> Result<!> {
         if self.has_moved() {
             self.spans.send_replace(Vec::new());
             self.publish_spans().await;
@@ -129,16 +128,16 @@ impl Continuous {
         pending().await
     }
 
-    async fn keep_settings(&self) -> Infallible {
+    async fn keep_settings(&self) -> ! {
         let Some(settings) = self.settings.clone() else {
-            return pending().await;
+            pending::<!>().await;
         };
         let report = |error| self.note_lag(Part::Settings, error);
         settings::keep(&self.place, Series::Writer, settings, report).await
     }
 
     /// It has secrets, so it is stored only where the settings may be.
-    async fn keep_mirror(&self) -> Infallible {
+    async fn keep_mirror(&self) -> ! {
         crate::mirror::keep(
             &self.place,
             Series::Writer,
@@ -148,15 +147,15 @@ impl Continuous {
     }
 
     /// Only a recovery reads them, and that needs the settings.
-    async fn keep_shared_files(&self) -> Infallible {
+    async fn keep_shared_files(&self) -> ! {
         let (Some(files), Some(_)) = (&self.shared_files, &self.settings) else {
-            return pending().await;
+            pending::<!>().await;
         };
         let report = |error| self.note_lag(Part::SharedFiles, error);
         files.keep(&self.place, Series::Writer, report).await
     }
 
-    async fn keep_log(self: &Arc<Self>, entry: &Entry) -> Result<Infallible> {
+    async fn keep_log(self: &Arc<Self>, entry: &Entry) -> Result<!> {
         let lineage = entry.lineage();
         let mut headers = entry.storage.headers().await?;
         headers.retain(|header| entry.ids.contains(&header.owner));

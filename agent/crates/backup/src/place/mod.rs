@@ -2,7 +2,6 @@
 
 mod hosts;
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,7 +88,7 @@ impl Place {
     }
 
     /// Produces the signals of [`Self::changes`].
-    pub(crate) async fn observe(&self) -> Infallible {
+    pub(crate) async fn observe(&self) -> ! {
         let mut secrets: Secrets = self.access.secrets().await;
         let mut owner = None;
         let mut due = Instant::now();

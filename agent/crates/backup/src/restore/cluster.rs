@@ -130,7 +130,7 @@ impl<'a> Cluster<'a> {
             files
                 .write_archive(BufWriter::new(&file))
                 .map_err(no_space)?;
-            archive = Some(file).filter(|_| !self.receiver.directories.is_empty());
+            archive = (!self.receiver.directories.is_empty()).then_some(file);
         }
         let source = format!("the state of {:.3}", state.moment);
         let progress = Progress::begin(self.uploads.client, source).await?;

@@ -6,7 +6,6 @@ mod local;
 mod omissions;
 mod remote;
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -228,7 +227,7 @@ impl Backups {
         }
     }
 
-    async fn keep_mirror(&self, place: &Place, cluster: &Cluster) -> Infallible {
+    async fn keep_mirror(&self, place: &Place, cluster: &Cluster) -> ! {
         let mut history = self.history.subscribe();
         let is_usable = |it: &History| it.is_prepared || !it.files.is_empty();
         let _ = history.wait_for(is_usable).await.is_ok();

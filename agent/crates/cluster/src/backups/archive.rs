@@ -1,6 +1,5 @@
 //! The mirror's share of a backup repository. The backups store its objects, and the mirror decides what they hold.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +49,7 @@ pub trait Destination: Send + Sync {
 #[async_trait]
 pub trait Keeper: fmt::Debug + Send + Sync {
     /// Keeps the stored version current.
-    async fn keep(self: Arc<Self>, destination: &dyn Destination) -> Infallible;
+    async fn keep(self: Arc<Self>, destination: &dyn Destination) -> !;
 
     /// Waits until [`Self::keep`] has made an attempt, whatever its result. Returns at once while the mirror is off.
     async fn first_attempt(&self);

@@ -1,6 +1,5 @@
 //! Streams bodies of any length in both directions, with only an idle timeout.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -75,7 +74,7 @@ impl Client {
     ) -> Result<Response, ClientError> {
         let pieces = stream::unfold(pieces, |mut pieces| async {
             let bytes = pieces.recv().await?;
-            Some((Ok::<_, Infallible>(Frame::data(bytes)), pieces))
+            Some((Ok::<_, !>(Frame::data(bytes)), pieces))
         });
         let body = StreamBody::new(pieces);
         let request = self.build_with(Method::POST, &target, Some(kind), Box::pin(body))?;

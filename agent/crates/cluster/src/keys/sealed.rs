@@ -72,16 +72,16 @@ pub(super) fn encrypt(
 ) -> Result<String, getrandom::Error> {
     let mut nonce = [0; NONCE_BYTES];
     getrandom::fill(&mut nonce)?;
-    let ciphertext = cipher(under).encrypt(XNonce::from_slice(&nonce), Payload { msg, aad });
+    let ciphertext = cipher(under).encrypt(&XNonce::from(nonce), Payload { msg, aad });
     let ciphertext = ciphertext.expect("a record is far shorter than the cipher's limit");
     Ok(URL_SAFE_NO_PAD.encode([nonce.as_slice(), &ciphertext].concat()))
 }
 
 pub(super) fn decrypt(under: &InstalledKey, sealed: &str, aad: &[u8]) -> Option<Vec<u8>> {
     let bytes = URL_SAFE_NO_PAD.decode(sealed).ok()?;
-    let (nonce, msg) = bytes.split_at_checked(NONCE_BYTES)?;
+    let (nonce, msg) = bytes.split_first_chunk::<NONCE_BYTES>()?;
     cipher(under)
-        .decrypt(XNonce::from_slice(nonce), Payload { msg, aad })
+        .decrypt(&XNonce::from(*nonce), Payload { msg, aad })
         .ok()
 }
 

@@ -4,7 +4,6 @@
 //! the host is loopback. A URL may contain a token, so errors name only its host and port.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use basic_os::causes::root_cause;
@@ -56,7 +55,7 @@ pub struct Error {
 
 /// Client TLS settings that trust `roots`.
 pub fn tls(roots: RootCertStore) -> ClientConfig {
-    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    ClientConfig::builder_with_provider(basic_peer::provider())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default TLS versions")
         .with_root_certificates(roots)

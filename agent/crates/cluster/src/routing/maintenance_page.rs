@@ -33,7 +33,7 @@ impl MaintenancePage {
         page: ErrorPage,
         certificates: Arc<dyn ResolvesServerCert>,
     ) -> Self {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = basic_peer::provider();
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("ring supports the default TLS versions");

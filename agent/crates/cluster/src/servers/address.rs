@@ -88,7 +88,7 @@ pub fn judge<'m>(
         });
     }
     for member in members {
-        let own_proxy = Some(proxy).filter(|_| member.is_self);
+        let own_proxy = member.is_self.then_some(proxy);
         let ports = [
             (Some(member.peer), "peer port"),
             (member.metadata.api, "API"),

@@ -91,7 +91,7 @@ pub(crate) fn target(
     addresses: Arc<Addresses>,
     tls_ca: Option<&Path>,
 ) -> Result<Target, EncryptedAppError> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = basic_peer::provider();
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()?;
     let trust = match tls_ca {

@@ -1,6 +1,5 @@
 //! Stores the blueprint with the backups whenever the snapshot changes.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +22,7 @@ struct Duty<'a>(&'a Mirror);
 
 #[async_trait]
 impl Keeper for Mirror {
-    async fn keep(self: Arc<Self>, destination: &dyn Destination) -> Infallible {
+    async fn keep(self: Arc<Self>, destination: &dyn Destination) -> ! {
         let _duty = Duty(&self);
         let mut stored = None;
         let mut has_failed = false;

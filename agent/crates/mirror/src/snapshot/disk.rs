@@ -84,7 +84,9 @@ pub(super) fn group_rights(path: &Path) -> io::Result<Option<u32>> {
     match rustix::fs::lgetxattr(path, "system.posix_acl_access", &mut list[..]) {
         // After a version of 4 bytes, each entry has a tag of 2 bytes, rights of 2 and an id of 4.
         Ok(length) => Ok(list[4.min(length)..length]
-            .chunks_exact(8)
+            .as_chunks::<8>()
+            .0
+            .iter()
             .find(|entry| entry[0] == OWNING_GROUP)
             .map(|entry| entry[2].into())),
         Err(rustix::io::Errno::NODATA | rustix::io::Errno::NOTSUP | rustix::io::Errno::NOENT) => {

@@ -3,7 +3,6 @@
 //! A new version is tried on one node first, out of rotation. The others wait until it has been applied there, so a
 //! version that breaks the app is aborted before it serves a request.
 
-use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -141,9 +140,9 @@ impl Delivery {
     }
 
     /// Notes whether somebody has changed the file, which the next version or the agent's next start would undo.
-    async fn watch_for_edits(&self, delivered: Option<Arc<Released>>) -> Infallible {
+    async fn watch_for_edits(&self, delivered: Option<Arc<Released>>) -> ! {
         let Some(delivered) = delivered else {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         };
         let applied = delivered.clone();
         self.files.0.applied.insert(self.id.clone(), applied);

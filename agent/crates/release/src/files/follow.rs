@@ -1,6 +1,5 @@
 //! Passes each file's released version to its listeners on this node, and tracks what they run.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -297,7 +296,7 @@ impl Files {
         }
     }
 
-    async fn track_feed(&self) -> Result<Infallible, Box<dyn Error + Send + Sync>> {
+    async fn track_feed(&self) -> Result<!, Box<dyn Error + Send + Sync>> {
         let mut feed = self
             .0
             .replica

@@ -336,8 +336,7 @@ impl Group {
                         format!("the service at {address}, {main},"),
                         &neighbor.why(),
                     );
-                    servers
-                        .extend(Some(neighbor.app.clone()).filter(|_| neighbor.can_be_inspected()));
+                    servers.extend(neighbor.can_be_inspected().then(|| neighbor.app.clone()));
                 }
                 None => name(main.to_string(), &neighbor.why()),
             }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use basic_peer::Validity;
 use rustls::client::verify_server_name;
-use rustls::crypto::ring::default_provider;
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject as _;
@@ -38,7 +37,7 @@ impl Adopted {
             .map_err(|_| "its key is missing, is not valid PEM, or has a passphrase")?;
         let validity = chain.first().and_then(|leaf| Validity::of(leaf));
         let validity = validity.ok_or("it holds no readable certificate")?;
-        let certified = CertifiedKey::from_der(chain, key, &default_provider())
+        let certified = CertifiedKey::from_der(chain, key, &basic_peer::provider())
             .map_err(|error| format!("its key cannot be used with it: {error}"))?;
         Ok(Self {
             file,

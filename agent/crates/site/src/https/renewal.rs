@@ -123,10 +123,11 @@ impl Acme {
 /// The authority's name for the first certificate of `chain`.
 pub(crate) fn identifier(chain: &str) -> Option<CertificateIdentifier<'static>> {
     let leaf = CertificateDer::from_pem_slice(chain.as_bytes()).ok()?;
-    let fields = Certificate::from_der(&leaf).ok()?.tbs_certificate;
-    let (_, issuer) = fields.get::<AuthorityKeyIdentifier>().ok()??;
+    let certificate = Certificate::from_der(&leaf).ok()?;
+    let fields = certificate.tbs_certificate();
+    let (_, issuer) = fields.get_extension::<AuthorityKeyIdentifier>().ok()??;
     let issuer = issuer.key_identifier?;
-    let serial = Der::from_slice(fields.serial_number.as_bytes());
+    let serial = Der::from_slice(fields.serial_number().as_bytes());
     Some(CertificateIdentifier::new(Der::from_slice(issuer.as_bytes()), serial).into_owned())
 }
 

@@ -8,7 +8,6 @@ use arc_swap::ArcSwap;
 use basic_balancer::ServerTls;
 use basic_peer::Validity;
 use rustls::client::verify_server_name;
-use rustls::crypto::ring::default_provider;
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, Error, ServerConfig};
@@ -29,7 +28,7 @@ impl Usable {
         let chain: Result<_, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
         let chain = chain.map_err(|_| CertificateError::BadEncoding)?;
         let key = PrivatePkcs8KeyDer::from(key).into();
-        let certified = CertifiedKey::from_der(chain, key, &default_provider())?;
+        let certified = CertifiedKey::from_der(chain, key, &basic_peer::provider())?;
         let leaf = certified.end_entity_cert()?;
         let name = ServerName::try_from(domain).map_err(|_| Error::UnsupportedNameType)?;
         verify_server_name(&ParsedCertificate::try_from(leaf)?, &name)?;
@@ -67,7 +66,7 @@ impl Resolver {
 
     /// The proxy's TLS configuration.
     pub fn tls(self: &Arc<Self>) -> ServerTls {
-        let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        let config = ServerConfig::builder_with_provider(basic_peer::provider())
             .with_safe_default_protocol_versions()
             .expect("ring supports the default TLS versions");
         ServerTls::new(

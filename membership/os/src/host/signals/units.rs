@@ -76,7 +76,7 @@ fn keep_listening(signals: &watch::Sender<Signals>) {
     }
 }
 
-fn listen(signals: &watch::Sender<Signals>) -> std::io::Result<std::convert::Infallible> {
+fn listen(signals: &watch::Sender<Signals>) -> std::io::Result<!> {
     let mut socket = bus::connect()?;
     signals.send_modify(|signals| {
         signals.is_connected = true;

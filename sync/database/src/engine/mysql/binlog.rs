@@ -120,7 +120,7 @@ fn read_events(
             has_new |= !is_repeat;
             seen.advance(&domain, own);
         } else if kind == GTID_LIST && is_joined.is_none() {
-            for id in body.get(4..).ok_or_else(corrupt)?.chunks_exact(16) {
+            for id in body.get(4..).ok_or_else(corrupt)?.as_chunks::<16>().0 {
                 seen.advance(&number(&id[..4]).to_string(), number(&id[8..]));
             }
         }

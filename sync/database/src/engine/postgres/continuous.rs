@@ -105,7 +105,7 @@ impl Postgres {
             Change::Describe { file, size, mode }.write(to)?;
             at = stop;
         }
-        Ok(Some(cursor).filter(|_| end >= since.record_end))
+        Ok((end >= since.record_end).then_some(cursor))
     }
 }
 

@@ -167,6 +167,7 @@ fn tls(url: &DatabaseUrl) -> Result<MakeRustlsConnect> {
         None if url.tls => rustls_native_certs::load_native_certs().certs,
         None => Vec::new(),
     });
+    #[expect(deprecated, reason = "it chooses ring, the only provider in the build")]
     let config = rustls::ClientConfig::builder().with_root_certificates(roots);
     Ok(MakeRustlsConnect::new(config.with_no_client_auth()))
 }

@@ -1,3 +1,5 @@
+use std::io;
+
 use proptest::prelude::*;
 use redb::backends::InMemoryBackend;
 
@@ -24,25 +26,25 @@ impl CensusState {
 }
 
 impl StorageBackend for CensusState {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.file.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.file.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if self.fails.lock().pop() == Some(true) {
-            return Err(io::Error::from(io::ErrorKind::StorageFull));
+            return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
         self.writes.lock().push((offset, data.len()));
         self.file.write(offset, data)
@@ -157,7 +159,7 @@ fn direct_io_writes_the_same_file() {
     drop(file);
     let file = File::options().read(true).write(true).open(&path).unwrap();
     let bootstrapping = Arc::new(AtomicBool::new(false));
-    let runs = Runs::new(file, &path, bootstrapping.clone()).unwrap();
+    let runs = Runs::new(file, &path, bootstrapping.clone());
     let length = 32 * PAGE_BYTES;
     runs.set_len(length as u64).unwrap();
     let mut model = vec![0; length];

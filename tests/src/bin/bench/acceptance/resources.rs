@@ -1,7 +1,6 @@
 //! Periodic samples of everything that must stay flat, and of the open connections.
 
 use std::collections::HashSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -29,7 +28,7 @@ struct Sample {
 
 impl Samples {
     /// Samples until it is cancelled or the survivor fails.
-    pub(super) async fn collect(&mut self, traffic: &Traffic) -> anyhow::Result<Infallible> {
+    pub(super) async fn collect(&mut self, traffic: &Traffic) -> anyhow::Result<!> {
         let url = format!("http://{}/v1/status", traffic.nodes[SURVIVOR].api());
         let status = Client::default().get(&url).await?.json();
         let agent = ProcessId::of(serde_json::from_value(status["process"]["pid"].clone())?);

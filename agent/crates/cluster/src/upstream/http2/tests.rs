@@ -1,4 +1,3 @@
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use super::*;
 use crate::tunnel::relay::tests::https;
 
 /// Responds with a summary of the request.
-async fn echo(request: Request<Incoming>) -> Result<Response<Full<bytes::Bytes>>, Infallible> {
+async fn echo(request: Request<Incoming>) -> Result<Response<Full<bytes::Bytes>>, !> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     let said = format!(

@@ -25,7 +25,7 @@ fn authority(name: &str) -> CertifiedKey<KeyPair> {
 
 /// An app that sends the negotiated protocol, or else "hello", after each TLS handshake.
 async fn app(made: &CertifiedKey<KeyPair>, versions: &[HttpVersion]) -> SocketAddr {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = basic_peer::provider();
     let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

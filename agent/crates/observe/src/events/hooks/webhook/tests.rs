@@ -23,7 +23,7 @@ async fn listener(
     let requests = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&requests);
     tokio::spawn(async move {
-        for number in 0.. {
+        for number in 0..usize::MAX {
             let (stream, _) = listener.accept().await.unwrap();
             let status = statuses[number.min(statuses.len() - 1)];
             let request = match &tls {
@@ -153,7 +153,7 @@ async fn a_silent_receiver_times_out() {
 async fn https_trusts_only_the_systems_roots() {
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = basic_peer::provider();
     let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
