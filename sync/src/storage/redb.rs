@@ -388,7 +388,13 @@ fn database_in(
     cache_bytes: usize,
     bootstrapping: &Arc<AtomicBool>,
 ) -> Result<Database, DatabaseError> {
-    builder(cache_bytes).create_with_backend(Runs::new(file, path, bootstrapping.clone()))
+    let same_file = file.try_clone()?;
+    let backend = Runs::new(file, path, bootstrapping.clone())?;
+    let database = builder(cache_bytes).create_with_backend(backend)?;
+    // redb locks byte ranges, which name no process. `doctor` and the set-up find a running agent by this flock(2). redb
+    // probes and releases that kind of lock while it opens the file, so it is taken only now.
+    same_file.lock()?;
+    Ok(database)
 }
 
 fn builder(cache_bytes: usize) -> Builder {

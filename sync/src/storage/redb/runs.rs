@@ -20,7 +20,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::IoSlice;
+use std::io::{self, IoSlice};
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
@@ -54,6 +54,8 @@ pub(super) struct Runs<F = FileBackend> {
     file: F,
     /// The same file opened with `O_DIRECT`, if that is supported.
     direct: Option<File>,
+    /// The file again, whose flock(2) ends with the database, although a transaction may keep the file open.
+    locked: Option<File>,
     /// Whether a snapshot is being installed.
     bootstrapping: Arc<AtomicBool>,
     writing: Mutex<()>,
@@ -85,12 +87,13 @@ struct AlignedBuffer {
 
 impl Runs {
     /// `path` is the path of `file`. `bootstrapping` is set while a snapshot is being installed.
-    pub(super) fn new(file: File, path: &Path, bootstrapping: Arc<AtomicBool>) -> Self {
-        Self {
+    pub(super) fn new(file: File, path: &Path, bootstrapping: Arc<AtomicBool>) -> io::Result<Self> {
+        Ok(Self {
             direct: open_direct(path),
             bootstrapping,
+            locked: Some(file.try_clone()?),
             ..Self::over(FileBackend::new(file))
-        }
+        })
     }
 }
 
@@ -117,6 +120,7 @@ impl<F: StorageBackend> Runs<F> {
         Self {
             file,
             direct: None,
+            locked: None,
             bootstrapping: Arc::default(),
             writing: Mutex::default(),
             waiting: Mutex::default(),
@@ -293,7 +297,8 @@ impl<F: StorageBackend> StorageBackend for Runs<F> {
     fn close(&self) -> Result<(), BackendError> {
         // Unsynced data need not survive, so no sync follows.
         let written = self.write_out().map(drop);
-        self.file.close().and(written)
+        let unlocked = self.locked.as_ref().map_or(Ok(()), File::unlock);
+        self.file.close().and(written).and(Ok(unlocked?))
     }
 
     fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {

@@ -1,5 +1,3 @@
-use std::io;
-
 use proptest::prelude::*;
 use redb::backends::InMemoryBackend;
 
@@ -159,7 +157,7 @@ fn direct_io_writes_the_same_file() {
     drop(file);
     let file = File::options().read(true).write(true).open(&path).unwrap();
     let bootstrapping = Arc::new(AtomicBool::new(false));
-    let runs = Runs::new(file, &path, bootstrapping.clone());
+    let runs = Runs::new(file, &path, bootstrapping.clone()).unwrap();
     let length = 32 * PAGE_BYTES;
     runs.set_len(length as u64).unwrap();
     let mut model = vec![0; length];
