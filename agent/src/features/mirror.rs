@@ -29,12 +29,14 @@ pub(super) fn start(
     };
     let compose = context.settings.compose.as_ref();
     let runs_on_host = compose.is_none_or(|compose| compose.app.is_none());
-    let comparison = runs_on_host.then(|| Comparison::new(parts.clone()));
+    let mirror = Mirror::new(parts.clone());
+    let copying = mirror.clone();
+    let comparison =
+        runs_on_host.then(|| Comparison::new(parts, move || copying.has_whole_server()));
     if let Some(comparison) = &comparison {
         tasks.spawn("comparison of the hosts", comparison.clone().run());
         features.monitored.push(comparison.clone());
     }
-    let mirror = Mirror::new(parts);
     tasks.spawn("mirror", mirror.clone().run());
     features.monitored.push(mirror.clone());
     if let Some(placement) = &context.roles.placement {

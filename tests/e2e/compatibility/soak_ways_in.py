@@ -54,6 +54,10 @@ def test_a_site_of_setup_keeps_every_order_and_its_job(boot, directory):
         placed = upgrade_under_writes(
             machines, lambda machine, name: place_order(internet, name, machine)
         )
+        wait(lambda: "copies only the app's trees" in first.sh("basic-agent status || true"))
+        first.sh("useradd --create-home editor; basic-agent mirror --yes")
+        for machine in others:
+            machine.sh("stat -c %U /home/editor | grep editor")
         wait_settled(machines)
         assert orders(internet) == {"before"} | placed
         assert account_of_job(machines) == "root\n"

@@ -63,7 +63,14 @@ sed -i /leaving/d /root/.ssh/authorized_keys; gpasswd -d deploy sudo
 echo 'deploy:$6$salt$second' | chpasswd -e
 {APT} install queue scale; {APT} purge runtime; rm /etc/queue.sample; echo edited >/etc/scale.conf
 put /etc/systemd/system/report.timer '[Timer]
-OnCalendar=weekly'
+OnCalendar=*:*:0/5
+AccuracySec=1
+[Install]
+WantedBy=timers.target'
+put /etc/systemd/system/report.service '[Service]
+User=shop
+ExecStart=sh -c "echo >>/var/tmp/timer-runs"'
+systemctl enable --now report.timer
 put /data/exports/january.csv a,b
 echo '* * * * * date +\\%H\\%M >>/var/tmp/cron-runs' | crontab -
 """

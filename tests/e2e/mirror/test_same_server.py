@@ -104,6 +104,10 @@ def cron_runs(host):
     return host.sh("cat /var/tmp/cron-runs 2>/dev/null || true").split()
 
 
+def timer_runs(host):
+    return host.sh("cat /var/tmp/timer-runs 2>/dev/null || true").count("\n")
+
+
 def snapshot(host):
     return json.loads(host.sh(f"cat {STORE}/state.json"))["history"][0]["index"]
 
@@ -138,6 +142,8 @@ def test_the_successor_is_the_same_server_and_its_own_host(hosts, seed):
     earlier = cron_runs(first)
     assert until(lambda: cron_runs(first) != earlier, CRON_TIMEOUT, 1)
     holds(lambda: cron_runs(second) + cron_runs(third) == [], 2)
+
+    assert timer_runs(first) > 0 and timer_runs(second) + timer_runs(third) == 0
 
     first.destroy()
     writer = wait_writer(others, "shop")
@@ -178,3 +184,9 @@ def test_the_successor_is_the_same_server_and_its_own_host(hosts, seed):
         host.sh("! id editor")
     assert until(lambda: cron_runs(writer), CRON_TIMEOUT, 1)
     assert cron_runs(standby) == []
+    former = timer_runs(first)
+    holds(lambda: timer_runs(first) == former and timer_runs(standby) == 0, 6)
+    assert timer_runs(writer) > 0
+    writer.sh("systemctl disable --now report.timer; rm /etc/systemd/system/report.timer")
+    wait(standby.sh, "! systemctl is-active report.timer")
+    wait(standby.sh, "! ls /etc/systemd/system/report.service.d/*")

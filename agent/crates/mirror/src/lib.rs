@@ -134,6 +134,9 @@ impl Hosts {
             Some(comparison) => comparison.shortcomings(node).await,
             None => Vec::new(),
         };
+        let failure = self.mirror.package_failure(node);
+        clauses
+            .extend(failure.map(|cause| format!("lacks some of the server's packages: {cause}")));
         if !is_sent {
             clauses.push(
                 "lacks the writer's last changes of files, which are not sent while the site fails"

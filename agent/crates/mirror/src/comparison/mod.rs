@@ -44,6 +44,8 @@ const LISTED_MAX: usize = 30;
 pub struct Comparison {
     parts: Parts,
     descriptions: Exchange<Description>,
+    /// Whether the mirror copies the whole server, and so reports by itself what a host lacks.
+    is_mirrored: Box<dyn Fn() -> bool + Send + Sync>,
     described: Notify,
     verdict: Mutex<Verdict>,
 }
@@ -66,7 +68,7 @@ pub async fn ask(connector: &Connector, address: SocketAddr) -> io::Result<Descr
 
 impl Comparison {
     /// Also begins to serve other agents' calls.
-    pub fn new(parts: Parts) -> Arc<Self> {
+    pub fn new(parts: Parts, is_mirrored: impl Fn() -> bool + Send + Sync + 'static) -> Arc<Self> {
         let loaded = parts.settings.clone();
         parts.rpc.handle(DESCRIBE, move |()| {
             let settings = loaded.borrow().config.clone();
@@ -79,6 +81,7 @@ impl Comparison {
         Arc::new(Self {
             descriptions: Exchange::new(EXCHANGE, parts.conditions.cluster(), &parts.rpc),
             parts,
+            is_mirrored: Box::new(is_mirrored),
             described: Notify::new(),
             verdict: Mutex::default(),
         })
@@ -166,7 +169,13 @@ impl Comparison {
     async fn keep_judging(&self) {
         let mut peers = self.descriptions.changes();
         let own = self.parts.conditions.cluster().identity().id.as_str();
-        let circumstances = || (self.writer(), self.parts.deployments.is_in_progress());
+        let circumstances = || {
+            (
+                self.writer(),
+                self.parts.deployments.is_in_progress(),
+                (self.is_mirrored)(),
+            )
+        };
         loop {
             let judged = circumstances();
             let mut verdict = self.judge(self.descriptions.all());
@@ -231,7 +240,11 @@ impl Comparison {
         let reference = self
             .writer()
             .unwrap_or_else(|| self.verdict.lock().reference.clone());
-        Verdict::of(hosts, &reference, &dismissed)
+        let mut verdict = Verdict::of(hosts, &reference, &dismissed);
+        if (self.is_mirrored)() {
+            verdict.leave_to_mirror();
+        }
+        verdict
     }
 }
 
@@ -252,6 +265,17 @@ impl Verdict {
                 .into_iter()
                 .map(|(node, own)| (node, own.differences(&theirs, dismissed)))
                 .collect(),
+        }
+    }
+
+    /// Drops the differences of each host that has the writer's system. They are the host's own, or on their way to it.
+    fn leave_to_mirror(&mut self) {
+        let is_platform =
+            |difference: &Difference| matches!(difference.item, Item::Architecture | Item::System);
+        for differences in self.differences.values_mut() {
+            if !differences.iter().any(is_platform) {
+                differences.clear();
+            }
         }
     }
 
@@ -335,6 +359,30 @@ mod tests {
             )
         };
         Verdict::of(zones.iter().zip(1..).map(host).collect(), "n2", &[])
+    }
+
+    #[test]
+    fn beside_the_mirror_only_a_host_with_another_system_differs() {
+        let host = |system: &str, zone: &str| {
+            Arc::new(Description {
+                system: Some(system.to_owned()),
+                time_zone: Some(zone.to_owned()),
+                ..Description::default()
+            })
+        };
+        let hosts = [
+            ("n1", host("debian 13", "UTC")),
+            ("n2", host("debian 13", "Asia/Tokyo")),
+            ("n3", host("debian 12", "Asia/Tokyo")),
+        ];
+        let mut verdict = Verdict::of(
+            hosts.map(|(node, host)| (node.to_owned(), host)).into(),
+            "n1",
+            &[],
+        );
+        verdict.leave_to_mirror();
+        assert!(verdict.finding("n2").is_none());
+        assert_eq!(verdict.differences["n3"].len(), 2);
     }
 
     #[test]

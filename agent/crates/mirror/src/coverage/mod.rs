@@ -44,6 +44,7 @@ use crate::inspect::{containers, crontab, unmanaged};
 use crate::inventory::code::Code;
 use crate::inventory::covered::Covered;
 use crate::inventory::{Clues, Evidence, Inventory, Scope};
+use crate::system::{cron, timers};
 use crate::update;
 use basic_agent_cluster::advice::with_dismissal;
 use basic_agent_config::Installation;
@@ -454,7 +455,15 @@ impl Inspector {
         let own = Process::current().and_then(|process| process.unit());
         let mut units = self.units.units();
         units.retain(|unit| Some(&unit.service) != own.as_ref());
-        let findings = unmanaged::findings(settings, &marks, &units, &crontab::all(), &neighbors);
+        // With the gates, these run only on the writer already.
+        let lines = if cron::has_gate() {
+            Vec::new()
+        } else {
+            crontab::all()
+        };
+        let gated = timers::gated();
+        units.retain(|unit| !gated.contains_key(&unit.name));
+        let findings = unmanaged::findings(settings, &marks, &units, &lines, &neighbors);
         findings
             .into_iter()
             .take(TASKS_MAX)

@@ -48,10 +48,10 @@ pub struct Task {
     pub command: String,
 }
 
-/// All lines that this user can read, unless no cron daemon runs or would at the next boot, or the lines run only on the writer.
+/// All lines that this user can read, unless no cron daemon runs or would at the next boot.
 pub fn all() -> Vec<Line> {
     let is_enabled = !matching("/etc/systemd/system/*.wants/cron*.service".as_ref()).is_empty();
-    if !is_enabled && !Process::all().iter().any(is_cron) || cron::has_gate() {
+    if !is_enabled && !Process::all().iter().any(is_cron) {
         return Vec::new();
     }
     let is_cronie = is_cronie();

@@ -9,7 +9,7 @@ use basic_os::host::process::Process;
 use super::Mirror;
 use crate::error::{Error, Result};
 use crate::snapshot::{self, Contents, Index, Retained, Scope, State};
-use crate::system::{Origin, System, cron, dpkg};
+use crate::system::{Origin, System, cron, dpkg, timers};
 
 /// How much of the host a snapshot has.
 #[derive(Clone, Copy, PartialEq)]
@@ -91,12 +91,23 @@ impl Mirror {
                 .filter_map(|store| store.package.as_ref());
             let mut dismissed = Vec::from_iter(of_stores.map(|name| format!("package:{name}")));
             dismissed.extend(settings.dismiss.iter().cloned());
+            let mut timers = timers::enabled(|path| index.has(path))?;
+            let managed = settings.units();
+            timers.retain(|timer, service| {
+                [timer.as_str(), service.as_str()].iter().all(|unit| {
+                    !managed
+                        .iter()
+                        .any(|own| *own == *unit || format!("{own}.service") == *unit)
+                        && !settings.dismiss.iter().any(|entry| entry == unit)
+                })
+            });
             let origin = Origin {
                 previous: &previous.system.unwrap_or_default(),
                 lacking: &state.lacking_packages,
                 own_logins: &retained.logins,
                 owners: BTreeSet::from_iter(owners),
                 uses_cron,
+                timers,
                 dismissed: &dismissed,
             };
             index.scope.system = Some(System::capture(store, &origin)?);

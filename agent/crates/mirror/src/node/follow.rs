@@ -238,7 +238,8 @@ impl Mirror {
     pub(super) async fn differences(self: &Arc<Self>, index: Blob) -> Result<Listing> {
         self.locked(move |this| {
             let mut target = Index::read(&this.store, index)?.into_fitting()?;
-            let protected = snapshot::protected(&this.settings());
+            let mut protected = snapshot::protected(&this.settings());
+            protected.extend(target.scope.hosts_roots());
             let retained = Retained::beside(&this.store, &target)?;
             let scope = target.scope.clone();
             let scan = this.watching(&scope, |watch| {

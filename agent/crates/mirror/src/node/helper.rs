@@ -15,9 +15,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result, about, run};
 use crate::programs::UNIT_DIRECTORY;
-use crate::snapshot::{self, Blob, Head, Scope, Store, Wanted};
+use crate::snapshot::{self, Blob, Head, Index, Scope, Store, Wanted};
 use crate::system::apt::{self, Others};
 use crate::system::cron;
+use crate::system::timers::{self, Timers};
 use crate::validation;
 
 /// `pam_motd` shows it at each login.
@@ -50,8 +51,8 @@ pub(crate) enum Request {
         which: Wanted,
         protected: BTreeSet<PathBuf>,
     },
-    /// Lets cron start commands only while this host is the writer.
-    GateCron,
+    /// Lets cron, and the services of these timers, run only while this host is the writer.
+    Gate { uses_cron: bool, timers: Timers },
     /// Says at each login which node is the writer, or stops that.
     Notice { writer: Option<String> },
 }
@@ -125,10 +126,11 @@ fn perform(request: Request) -> Result<()> {
     match request {
         Request::Install {
             head,
-            protected,
+            mut protected,
             data,
         } => {
             let store = Store::of_host();
+            protected.extend(Index::scope_of(&store, head.index)?.hosts_roots());
             let outcome = snapshot::install(&store, &head, &protected, &data, &activate);
             if outcome.is_err() {
                 // systemd may have read units that were taken back since. The first error says more.
@@ -145,7 +147,12 @@ fn perform(request: Request) -> Result<()> {
             snapshot::install_packages(&store, index, which, &protected, Others::AreInstalled, None)
                 .and(apt::allow_services())
         }
-        Request::GateCron => cron::add_gate(),
+        Request::Gate { uses_cron, timers } => {
+            if uses_cron {
+                cron::add_gate()?;
+            }
+            timers::set_gates(&timers)
+        }
         Request::Notice {
             writer: Some(writer),
         } => {

@@ -256,6 +256,17 @@ impl Mirror {
             .await
     }
 
+    /// Whether this host has a snapshot of the whole server, and goes on following the writer's.
+    pub fn has_whole_server(&self) -> bool {
+        let own = self.own.borrow();
+        self.is_on() && own.head.as_ref().is_some_and(|head| head.trees.is_some())
+    }
+
+    /// Why a node lacks some of the server's packages.
+    pub(crate) fn package_failure(&self, node: &str) -> Option<String> {
+        self.reports.all().get(node)?.package_failure.clone()
+    }
+
     /// Whether a snapshot needs a restart of the app on this node.
     fn has_running_code(&self) -> bool {
         self.role() == Role::Writer || self.runs_on_all()
@@ -390,6 +401,7 @@ impl Mirror {
         }
         let watch = self.watch.get().expect("it was set above");
         watch.add(UNIT_DIRECTORY.as_ref());
+        watch.add(system::timers::ENABLED.as_ref());
         // The last scan's exclusions stay in force meanwhile, or a busy log would cause the next scan during each one.
         let mut watched = scope.clone();
         watched

@@ -12,7 +12,7 @@ use super::report::Role;
 use super::{Mirror, helper};
 use crate::error::{Error, Result};
 use crate::snapshot::{Blob, Head, Index, Retained, State};
-use crate::system::cron;
+use crate::system::{System, cron, timers};
 
 /// How long the health checks get to notice that a change has broken the site.
 pub(super) const OBSERVATION: Duration = Duration::from_secs(8);
@@ -196,9 +196,18 @@ impl Mirror {
     /// Publishes a snapshot of the files that this host has already.
     pub(super) async fn record(self: &Arc<Self>, head: Head) -> Result<()> {
         info!(snapshot = head.id(), "publishing a snapshot of the mirror");
-        // The next writer will run this host's crontab lines.
-        if head.trees.is_some() && cron::is_used() && !cron::has_gate() {
-            self.ask_helper(helper::Request::GateCron).await?;
+        // The next writer will run this host's crontab lines and timers.
+        let index = head.index;
+        let scope = self
+            .locked(move |this| Index::scope_of(&this.store, index))
+            .await?;
+        if let Some(System {
+            uses_cron, timers, ..
+        }) = scope.system
+            && (uses_cron && !cron::has_gate() || timers != timers::gated())
+        {
+            self.ask_helper(helper::Request::Gate { uses_cron, timers })
+                .await?;
         }
         self.locked(|this| {
             if head.trees.is_some() {

@@ -182,13 +182,7 @@ impl Mirror {
     async fn send_outstanding(self: Arc<Self>, only: Option<String>) -> Result<bool> {
         let deployment = self.deployment()?;
         // A planned move must not leave half of an installation behind.
-        if self
-            .own
-            .borrow()
-            .head
-            .as_ref()
-            .is_some_and(|head| head.trees.is_some())
-        {
+        if self.has_whole_server() {
             require_idle_dpkg()?;
         }
         let is_sent = self.require_working_site().is_ok() || !self.own.borrow().is_outstanding;

@@ -4,12 +4,11 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, BufWriter, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::entries::{Entries, Unsorted};
 use super::entry::{Entry, Name, Owner};
-use super::scope::is_hosts;
 use super::{Batch, Blob, Scope, Store};
 use crate::error::{Error, Result, about};
 use crate::programs::normalized;
@@ -22,7 +21,7 @@ pub struct Index {
 }
 
 impl Index {
-    /// Fails for an entry that is outside the scope. What belongs to a host is left out, because the release that has made
+    /// Fails for an entry that is outside the scope. Of the whole server, what belongs to a host is left out, because the release that has made
     /// the snapshot may have had a shorter list.
     pub fn read(store: &Store, blob: Blob) -> Result<Self> {
         let (scope, lines) = Self::open(store, blob)?;
@@ -57,12 +56,8 @@ impl Index {
             }
             entries.push(path, entry);
         }
-        let hosts = scope.roots.iter().filter(|root| is_hosts(root));
-        let hosts = hosts.cloned().collect();
         let entries = entries.sorted();
-        let mut index = Self { scope, entries };
-        index.exclude(&hosts);
-        Ok(index)
+        Ok(Self { scope, entries })
     }
 
     pub fn scope_of(store: &Store, blob: Blob) -> Result<Scope> {
@@ -85,6 +80,10 @@ impl Index {
             .roots
             .iter()
             .filter(|root| self.entries.contains(root))
+    }
+
+    pub(crate) fn has(&self, path: &Path) -> bool {
+        self.entries.contains(path)
     }
 
     pub fn owners(&self) -> BTreeSet<&Owner> {

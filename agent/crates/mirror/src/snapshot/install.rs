@@ -23,7 +23,7 @@ use super::{
 };
 use crate::error::{Error, Result, about};
 use crate::programs::normalized;
-use crate::system::{cron, dpkg, shadow};
+use crate::system::{cron, dpkg, shadow, timers};
 
 /// The kernel follows no more links in one path.
 const LINKS_MAX: usize = 40;
@@ -110,10 +110,11 @@ pub(crate) fn install(
             .try_for_each(|path| fs::remove_dir_all(path).map_err(about(path)))?;
         return Err(error);
     }
-    // A new user's keys need the directory that has just arrived.
-    follow_accounts()?;
+    // A new user's keys need the directory that has just arrived, and a timer its unit. The files are whole without them.
+    let mut completion = follow_accounts();
     state.lacking_packages.clear();
     if let Some(system) = &target.scope.system {
+        completion = completion.and(timers::follow(&system.timers));
         let installed = dpkg::installed()?;
         let lacking = system
             .packages
@@ -121,7 +122,8 @@ pub(crate) fn install(
             .filter(|name| !installed.contains_key(*name));
         state.lacking_packages = lacking.cloned().collect();
     }
-    store.advance(state, head.clone())
+    store.advance(state, head.clone())?;
+    completion
 }
 
 /// Records what the host keeps, and keeps its cron from running the lines that are to come. Returns what gives it the
@@ -198,7 +200,8 @@ pub fn overlay(store: &Store, index: Blob, how: Overlay) -> Result<()> {
     let retained = Retained::beside(store, &target)?;
     let follow_accounts = prepare_system(store, None, &target, &retained, OwnChanges::Replace)?;
     follow_accounts()?;
-    let local = scan_beside(store, &mut target, &BTreeSet::new(), &retained, &|_| {})?.index;
+    let protected = target.scope.hosts_roots();
+    let local = scan_beside(store, &mut target, &protected, &retained, &|_| {})?.index;
     let mut changes = merge::changes(&Entries::default(), &local, &target, OwnChanges::Replace);
     if how == Overlay::Missing {
         let unusable = Vec::from_iter(

@@ -71,6 +71,12 @@ impl Scope {
         self.system.is_some()
     }
 
+    /// The roots that no host may take. An earlier release has taken some of them for the app's, such as `/var/snap`.
+    pub(crate) fn hosts_roots(&self) -> BTreeSet<PathBuf> {
+        let roots = self.roots.iter().filter(|root| is_hosts(root));
+        roots.cloned().collect()
+    }
+
     /// Whether a path is in one of the roots.
     pub(crate) fn is_apps(&self, path: &Path) -> bool {
         path.ancestors().any(|above| self.roots.contains(above))

@@ -341,7 +341,7 @@ fn the_scope_has_whole_projects_and_nothing_of_the_host() {
         excluded: ["/srv/shop/data".into()].into(),
         ..Scope::default()
     };
-    assert!(!scope.roots.iter().any(|root| scope::is_hosts(root)));
+    assert!(scope.hosts_roots().is_empty());
     for (name, belongs) in [
         ("vendor/psr/log/a.php", true),
         ("jquery.log.js", true),

@@ -3,7 +3,7 @@
 //! - `dpkg` reads what is installed, `packages` decides what to change, and `apt` does that. `repack` makes an archive of
 //!   a package that no source has.
 //! - `accounts` decides about users and groups, and `shadow` reads and changes them.
-//! - `cron` keeps the crontabs, which are copied as files, from running on a standby.
+//! - `cron` and `timers` keep the crontabs and the team's timers, which are copied as files, from running on a standby.
 
 mod accounts;
 pub mod apt;
@@ -12,6 +12,7 @@ pub(crate) mod dpkg;
 mod packages;
 mod repack;
 pub(crate) mod shadow;
+pub mod timers;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -37,6 +38,8 @@ pub struct System {
     pub(crate) accounts: Accounts,
     /// The server's cron runs, so the snapshot has its crontabs.
     pub uses_cron: bool,
+    /// The team's enabled timers.
+    pub(crate) timers: timers::Timers,
 }
 
 /// What decides which parts of this host's system are the server's.
@@ -49,6 +52,7 @@ pub(crate) struct Origin<'a> {
     /// The users that own a file of the snapshot.
     pub(crate) owners: BTreeSet<&'a str>,
     pub(crate) uses_cron: bool,
+    pub(crate) timers: timers::Timers,
     /// Entries such as those of `[app] dismiss`.
     pub(crate) dismissed: &'a [String],
 }
@@ -84,6 +88,7 @@ impl System {
             removed: dpkg::removed()?,
             accounts,
             uses_cron: origin.uses_cron,
+            timers: origin.timers.clone(),
         })
     }
 

@@ -100,7 +100,7 @@ pub(super) fn follow(
                 "as in the cluster",
             );
             plan.crontab.push(line.clone());
-        } else if marks.weigh_line(line).is_some() {
+        } else if marks.weigh_line(line).is_some() && !cron::has_gate() {
             leave(plan, line, "the cluster has no such job");
         }
     }
