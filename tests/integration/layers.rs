@@ -51,6 +51,8 @@ fn directories() -> BTreeMap<String, String> {
         .filter_map(|(name, entry)| {
             Some((name.to_owned(), entry.get("path")?.as_str()?.to_owned()))
         })
+        // Nothing depends on the program itself.
+        .chain([("basic-agent".to_owned(), "agent".to_owned())])
         .collect()
 }
 
