@@ -17,6 +17,8 @@ use crate::error::{Result, about, run};
 use crate::programs::UNIT_DIRECTORY;
 
 pub(crate) const ENABLED: &str = "/etc/systemd/system/timers.target.wants";
+/// systemd reads drop-ins here too. It belongs to the host, so a new gate changes no snapshot.
+const DROP_INS: &str = "/etc/systemd/system.control";
 const PREFIX: &str = "basic-agent-";
 const GATE: &str = "# Written by basic-agent: this service runs only on the cluster's writer.
 [Service]
@@ -50,7 +52,7 @@ pub(crate) fn enabled(is_teams: impl Fn(&Path) -> bool) -> Result<Timers> {
 
 /// The timers whose services have the gate on this host.
 pub fn gated() -> BTreeMap<String, String> {
-    let pattern = Path::new(UNIT_DIRECTORY).join(format!("*.service.d/{PREFIX}*.timer.conf"));
+    let pattern = Path::new(DROP_INS).join(format!("*.service.d/{PREFIX}*.timer.conf"));
     let named = |path: &PathBuf| {
         let timer = file_name(path)
             .strip_prefix(PREFIX)?
@@ -111,7 +113,7 @@ pub fn set_gates(wanted: &BTreeMap<String, String>) -> Result<()> {
 }
 
 fn drop_in(timer: &str, service: &str) -> PathBuf {
-    Path::new(UNIT_DIRECTORY).join(format!("{service}.d/{PREFIX}{timer}.conf"))
+    Path::new(DROP_INS).join(format!("{service}.d/{PREFIX}{timer}.conf"))
 }
 
 /// An instance such as `dump@shop.timer` has its template's file.
