@@ -108,7 +108,7 @@ def test_a_redis_server_that_the_set_up_does_not_see_in_use_is_replicated(hosts)
     first.sh("systemctl enable --now redis-server; redis-cli set cart lamp")
     token = set_up(first, setup(first, "--app http://127.0.0.1:8080 --database none"))
     set_up(second, setup(second, token=token))
-    wait_settled(cluster)
+    wait_settled(cluster, "redis-redundancy")
     first.sh(f"basic-agent handover {second.name}")
     assert wait(second.sh, "redis-cli get cart | grep lamp") == "lamp\n"
 

@@ -69,6 +69,7 @@ impl Mirror {
         let lasting = scan.surroundings.in_use.intersection(&previous.excluded);
         omitted.extend(
             lasting
+                .filter(|path| !scan.skipped.iter().any(|tree| path.starts_with(tree)))
                 .take(1)
                 .map(|path| format!("{} is being written all the time", path.display())),
         );

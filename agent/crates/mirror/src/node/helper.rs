@@ -9,6 +9,7 @@ use std::{fs, process};
 
 use basic_os::host::listing::entries;
 use basic_os::paths;
+use basic_os::process::is_executable;
 use basic_os::program::Program;
 use basic_os::unit::systemctl;
 use serde::{Deserialize, Serialize};
@@ -198,6 +199,8 @@ fn activate(scope: &Scope, changed: &[&Path]) -> Result<()> {
         .server
         .as_ref()
         .filter(|_| scope.server_files.iter().any(|path| has_changed(path)))
+        // A package that this host cannot get is reported as such, and must not hold back the app's code.
+        .filter(|server| !scope.is_whole() || is_executable(&server.check_command()[0]))
     {
         validation::check_web_server(server)?;
         units.push(&server.unit);

@@ -86,23 +86,22 @@ pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
     };
     used.extend((observed.configuration.loopback_addresses().map(Address::Ip)).filter(has_redis));
     // A page that nobody has opened yet may use the server, and `setup` protects all of the host.
-    if used.is_empty() && request.value("app.mirror") == Some("true") {
-        let running = observed
-            .servers
-            .iter()
-            .filter(|it| it.service == Service::Redis);
+    let running =
+        Vec::from_iter((observed.servers.iter()).filter(|it| it.service == Service::Redis));
+    if let [server] = running[..]
+        && used.is_empty()
+        && request.value("app.mirror") == Some("true")
+    {
         let is_local = |address: &&Address| match address {
             Address::Ip(address) => address.ip().is_loopback(),
             Address::Unix(_) => true,
         };
-        for server in running {
-            used.extend(server.addresses.iter().filter(is_local).cloned());
-            let everywhere = server.addresses.iter().filter_map(|address| match address {
-                Address::Ip(address) if address.ip().is_unspecified() => Some(address.port()),
-                _ => None,
-            });
-            used.extend(everywhere.map(|port| Address::Ip(([127, 0, 0, 1], port).into())));
-        }
+        used.extend(server.addresses.iter().filter(is_local).cloned());
+        let everywhere = server.addresses.iter().filter_map(|address| match address {
+            Address::Ip(address) if address.ip().is_unspecified() => Some(address.port()),
+            _ => None,
+        });
+        used.extend(everywhere.map(|port| Address::Ip(([127, 0, 0, 1], port).into())));
         why = "it runs on this host";
     }
     let is_used = |it: &&Server| it.service == Service::Redis && used.iter().any(|at| it.is_at(at));
