@@ -5,9 +5,11 @@ use std::path::PathBuf;
 
 use basic_agent_config::Config;
 use basic_os::host::process::Process;
+use basic_os::host::sockets::{self, Address};
 
 use super::Mirror;
 use crate::error::{Error, Result};
+use crate::inspect::service::Server;
 use crate::snapshot::{self, Contents, Index, Retained, Scope, State};
 use crate::system::{Origin, System, cron, dpkg, timers};
 
@@ -118,7 +120,7 @@ impl Mirror {
 }
 
 /// A database server works in its data directory. Nobody misses that of one that no longer runs, and `status` has a line of
-/// its own for a store.
+/// its own for a store. Each host may have its own copy of a server whose address is dismissed.
 fn running_servers(skipped: &BTreeSet<PathBuf>, settings: &Config) -> BTreeSet<String> {
     let is_store = |unit: String| {
         settings
@@ -129,8 +131,19 @@ fn running_servers(skipped: &BTreeSet<PathBuf>, settings: &Config) -> BTreeSet<S
     let processes = Process::all()
         .into_iter()
         .filter(|process| !process.unit().is_some_and(is_store));
+    let dismissed = Vec::from_iter(settings.dismiss.iter().map(|entry| {
+        entry
+            .parse()
+            .map_or_else(|_| Address::Unix(entry.into()), Address::Ip)
+    }));
+    let of_dismissed = BTreeSet::from_iter(
+        Server::all(&sockets::streams())
+            .iter()
+            .filter(|server| dismissed.iter().any(|address| server.is_at(address)))
+            .filter_map(|server| server.process.directory()),
+    );
     let used = processes.filter_map(|process| process.directory());
-    used.filter(|path| skipped.contains(path))
+    used.filter(|path| skipped.contains(path) && !of_dismissed.contains(path))
         .map(|path| format!("{} belongs to a database server", path.display()))
         .collect()
 }
