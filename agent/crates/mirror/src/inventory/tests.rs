@@ -57,6 +57,7 @@ impl Disk {
         let mounts = Mounts {
             remote: Vec::new(),
             diskless: Vec::new(),
+            masked: Vec::new(),
             points: Vec::new(),
             writable: vec![self.top.clone()],
         };

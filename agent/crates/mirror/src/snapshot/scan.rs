@@ -148,12 +148,20 @@ impl<'a> Scanner<'a> {
     fn exclude_unreachable(&mut self, scope: &mut Scope) -> Result<()> {
         // The server of such a mount may be the lost writer, and a failover must not wait for it.
         let mounts = if_present(Mounts::read()).map_err(about("/proc"))?;
-        for point in mounts.into_iter().flat_map(|mounts| mounts.remote) {
+        let Mounts { remote, masked, .. } = mounts.unwrap_or_default();
+        let remote = remote
+            .into_iter()
+            .map(|point| (point, "is on a network file system"));
+        // A masked path looks empty, and the standbys must not make theirs so.
+        let masked = masked
+            .into_iter()
+            .map(|point| (point, "is hidden from the agent's unit"));
+        for (point, reason) in remote.chain(masked) {
             if scope.contains(&point) || scope.leads_through(&point) {
                 let below = scope.roots.iter().filter(|root| root.starts_with(&point));
                 let below = Vec::from_iter(below.cloned());
                 if scope.is_apps(&point) || !below.is_empty() {
-                    self.omit(&point, "is on a network file system");
+                    self.omit(&point, reason);
                 }
                 scope.excluded.extend(below);
                 scope.directories.retain(|path| !path.starts_with(&point));
