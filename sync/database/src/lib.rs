@@ -112,6 +112,8 @@ pub struct Config {
     pub log_max: u64,
     /// The app's directories by name, if the SQLite files in them are to be replicated.
     pub directories: BTreeMap<String, PathBuf>,
+    /// Finds a further directory by its name, if the node can get such directories while it runs.
+    pub adopted_directory: Option<fn(&str) -> Option<PathBuf>>,
     /// A private directory for dumps and state.
     pub directory: PathBuf,
     /// This node's data founds a cluster only if no other node has as much to offer.
@@ -137,6 +139,7 @@ impl Config {
             serves_only_on_writer: false,
             log_max: 1 << 30,
             directories: BTreeMap::new(),
+            adopted_directory: None,
             directory,
             is_disposable: false,
             is_recovering: false,
@@ -181,7 +184,9 @@ impl Config {
 
     /// Whether there may be SQLite files to replicate.
     fn has_files(&self) -> bool {
-        self.sqlite_file().is_some() || !self.directories.is_empty()
+        self.sqlite_file().is_some()
+            || !self.directories.is_empty()
+            || self.adopted_directory.is_some()
     }
 
     fn endpoint(&self) -> Endpoint<'_> {

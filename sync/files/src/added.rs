@@ -39,7 +39,7 @@ use crate::peers::Link;
 use crate::report::ProblemKind;
 use crate::root::{Place, Root, Stat};
 use crate::tree::Tree;
-use crate::{Directories, Outcome, codec, journal, kept};
+use crate::{AdoptedPath, Directories, Outcome, codec, journal, kept};
 
 const MARKER: &str = "unsettled";
 const LISTING: &str = "listing.1";
@@ -53,10 +53,9 @@ const SOURCE_WAIT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(10);
 
 /// An added directory that is not settled yet. It is neither replicated nor caught up before [`Added::begin`].
-#[derive(Debug)]
 pub struct Added {
     directories: Directories,
-    number: usize,
+    tree: Arc<Tree>,
 }
 
 /// Which of a node's own files count.
@@ -77,7 +76,7 @@ pub(crate) struct Addition {
     state_dir: PathBuf,
     stage: watch::Sender<Stage>,
     own_files: Mutex<Option<OwnFiles>>,
-    is_writer: AtomicBool,
+    is_writer: Arc<AtomicBool>,
     has_set_aside: AtomicBool,
 }
 
@@ -115,15 +114,20 @@ pub fn forget_removed(state_dir: &Path, listed: &BTreeMap<String, PathBuf>) -> i
     {
         let entry = entry?;
         let is_listed = listed.keys().any(|name| entry.file_name() == name.as_str());
-        if is_listed || !entry.file_type()?.is_dir() {
-            continue;
+        let is_adopted = entry.file_name().to_str().and_then(AdoptedPath::from_name);
+        if !is_listed && is_adopted.is_none() && entry.file_type()?.is_dir() {
+            forget_index(&entry.path())?;
         }
-        for name in [journal::ROTATED_FILE, journal::FILE, index::FILE] {
-            paths::if_present(fs::remove_file(entry.path().join(name)))?;
-        }
-        atomic::sync_directory(&entry.path())?;
     }
     Ok(())
+}
+
+/// Deletes the index in a directory's state, if there is one.
+pub(crate) fn forget_index(state: &Path) -> io::Result<()> {
+    for name in [journal::ROTATED_FILE, journal::FILE, index::FILE] {
+        paths::if_present(fs::remove_file(state.join(name)))?;
+    }
+    paths::if_present(atomic::sync_directory(state)).map(drop)
 }
 
 /// Lists this node's copy of a directory that other nodes replicate already, unless that has been done. The node has
@@ -175,28 +179,25 @@ pub fn list_copy(state_dir: &Path, name: &str, path: &Path, since: SystemTime) -
 }
 
 impl Directories {
-    /// The added directories that are not settled yet.
+    /// The directories that were added to the settings, and are not settled yet.
     pub fn added(&self) -> Vec<Added> {
-        let trees = self.0.trees.iter().enumerate();
-        let unsettled = trees.filter(|(_, tree)| !tree.addition.is_settled());
-        let added = unsettled.map(|(number, _)| Added {
-            directories: self.clone(),
-            number,
-        });
+        let trees = self.trees();
+        let unsettled = trees
+            .iter()
+            .filter(|tree| tree.adoption.is_none() && !tree.addition.is_settled());
+        let added = unsettled.map(|tree| Added::new(self.clone(), tree.clone()));
         added.collect()
     }
 
     /// Until an added directory is settled, only the writer's changes in it count.
     pub fn set_writer(&self, is_writer: bool) {
-        for tree in &self.0.trees {
-            tree.addition.is_writer.store(is_writer, SeqCst);
-        }
+        self.0.is_writer.store(is_writer, SeqCst);
     }
 
     /// Returns once each added directory is settled, or has waited for its source for `limit`.
     pub(crate) async fn await_added(&self, limit: Duration) {
         let deadline = Instant::now() + limit;
-        for tree in &self.0.trees {
+        for tree in self.trees().iter() {
             let mut stage = tree.addition.stage.subscribe();
             let settled = stage.wait_for(|stage| *stage == Stage::Settled);
             let left = deadline.saturating_duration_since(Instant::now());
@@ -217,19 +218,23 @@ impl Directories {
 }
 
 impl Added {
+    pub(crate) fn new(directories: Directories, tree: Arc<Tree>) -> Self {
+        Self { directories, tree }
+    }
+
     /// The name by which the nodes match it.
     pub fn name(&self) -> &str {
-        &self.tree().name
+        &self.tree.name
     }
 
     /// Whether the directory has been settled since this handle was made.
     pub fn is_settled(&self) -> bool {
-        self.tree().addition.is_settled()
+        self.tree.addition.is_settled()
     }
 
     /// Whether the directory cannot be scanned, so that nobody should wait for it.
     pub fn is_unavailable(&self) -> bool {
-        self.tree().has_problem(ProblemKind::Unavailable)
+        self.tree.has_problem(ProblemKind::Unavailable)
     }
 
     /// Whether `node` is connected, and replicates the directory.
@@ -237,28 +242,28 @@ impl Added {
         matches!(
             self.directories.0.links.borrow().get(node),
             Some(Link::Up(_))
-        ) && !self.tree().progress.borrow().lacking.contains(node)
+        ) && !self.tree.progress.borrow().lacking.contains(node)
     }
 
     /// Lets replication begin. Only the first call has an effect.
     pub fn begin(&self, own_files: OwnFiles) {
-        let mut decided = self.tree().addition.own_files.lock();
+        let mut decided = self.tree.addition.own_files.lock();
         decided.get_or_insert(own_files);
     }
 
     /// Notes that the files that count are on their way. The node starts no app until it has them.
     pub fn expect_files(&self) {
-        self.tree().addition.stage.send_replace(Stage::Fetching);
+        self.tree.addition.stage.send_replace(Stage::Fetching);
     }
 
     /// Notes that no node can supply the files that count.
     pub fn wait(&self) {
-        self.tree().addition.stage.send_replace(Stage::Waiting);
+        self.tree.addition.stage.send_replace(Stage::Waiting);
     }
 
     /// Like [`Added::wait`], and makes this node a worse writer than the one that has the files.
     pub fn yield_role(&self) {
-        self.tree().addition.stage.send_replace(Stage::Yielding);
+        self.tree.addition.stage.send_replace(Stage::Yielding);
     }
 
     /// Settles the directory with this node's files.
@@ -267,8 +272,8 @@ impl Added {
     /// The index cannot be changed, or the directory was lost meanwhile. The call can be repeated.
     pub async fn keep_all(&self) -> io::Result<()> {
         self.expect_files();
-        let session = self.tree().session().await;
-        let tree = self.tree().clone();
+        let session = self.tree.session().await;
+        let tree = self.tree.clone();
         let settle = move || {
             tree.keep_own_files(0)?;
             tree.finish_addition(session.is_cancelled())
@@ -284,32 +289,38 @@ impl Added {
     pub async fn adopt(&self, node: &str, databases: Option<DatabasePaths>) -> io::Result<()> {
         self.expect_files();
         if let Some(databases) = databases {
-            self.tree().session().await;
-            let tree = self.tree().clone();
+            self.tree.session().await;
+            let tree = self.tree.clone();
             spawn_blocking(move || tree.remove_databases_except(&databases)).await??;
         }
-        let session = self.tree().session().await;
+        let session = self.tree.session().await;
         let names = [self.name().to_owned()];
         let fetching = self.directories.fetch_from(node, &names);
         if fetching.await != Some(Outcome::Replicated) || !self.is_offered_by(node) {
             return Ok(());
         }
-        let tree = self.tree().clone();
+        let tree = self.tree.clone();
         let settle = move || {
             tree.each_below(b"", |key, _| tree.remove_provisional(key))?;
             tree.finish_addition(session.is_cancelled())
         };
         spawn_blocking(settle).await?
     }
+}
 
-    fn tree(&self) -> &Arc<Tree> {
-        &self.directories.0.trees[self.number]
+impl std::fmt::Debug for Added {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Added").field(&self.name()).finish()
     }
 }
 
 impl Addition {
     /// Call it before the index is opened. With `may_be_added`, a directory without an index has been added.
-    pub(crate) fn open(state_dir: &Path, may_be_added: bool) -> io::Result<Self> {
+    pub(crate) fn open(
+        state_dir: &Path,
+        may_be_added: bool,
+        is_writer: Arc<AtomicBool>,
+    ) -> io::Result<Self> {
         let marker = state_dir.join(MARKER);
         if may_be_added && !state_dir.join(index::FILE).try_exists()? {
             atomic::replace(&marker, b"")?;
@@ -325,13 +336,27 @@ impl Addition {
             state_dir: state_dir.to_owned(),
             stage: watch::Sender::new(stage),
             own_files: Mutex::default(),
-            is_writer: AtomicBool::new(false),
+            is_writer,
             has_set_aside: AtomicBool::new(false),
         })
     }
 
     pub(crate) fn is_settled(&self) -> bool {
         *self.stage.borrow() == Stage::Settled
+    }
+
+    /// Ends all waits for a tree that is released.
+    pub(crate) fn abandon(&self) {
+        self.stage.send_replace(Stage::Settled);
+    }
+
+    pub(crate) async fn settled(&self) {
+        let mut stage = self.stage.subscribe();
+        drop(stage.wait_for(|stage| *stage == Stage::Settled).await);
+    }
+
+    pub(crate) fn is_writer(&self) -> bool {
+        self.is_writer.load(SeqCst)
     }
 
     pub(crate) fn is_waiting(&self) -> bool {
@@ -348,9 +373,7 @@ impl Addition {
         let counts = match *self.stage.borrow() {
             Stage::Settled => true,
             Stage::Fetching => !is_start,
-            Stage::Undecided | Stage::Waiting | Stage::Yielding => {
-                !is_start && self.is_writer.load(SeqCst)
-            }
+            Stage::Undecided | Stage::Waiting | Stage::Yielding => !is_start && self.is_writer(),
         };
         !counts && previous.is_none_or(Entry::is_provisional)
     }

@@ -12,6 +12,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, PipeReader, Read, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -158,12 +159,15 @@ impl Directories {
     /// # Errors
     /// A directory is still being scanned, refilled or added to the cluster.
     pub fn archive(&self) -> io::Result<Archive> {
-        let (this, trees) = (self.clone(), &self.0.trees);
+        let this = self.clone();
+        let trees = self.trees();
         trees
             .iter()
             .try_for_each(|tree| tree.require_backup_source())?;
         let (pipe, to) = io::pipe()?;
-        let writer = std::thread::Builder::new().spawn(move || this.write(BufWriter::new(to)))?;
+        let written = trees.clone();
+        let writing = move || this.write(&written, BufWriter::new(to));
+        let writer = std::thread::Builder::new().spawn(writing)?;
         Ok(Archive {
             pipe,
             writer: Some(writer),
@@ -201,7 +205,7 @@ impl Directories {
             _ => Vec::new(),
         };
         let mut result = FilesRestored::default();
-        for tree in &self.0.trees {
+        for tree in self.trees().iter() {
             if overwrite && (self.0.archiving.is_never_rolled_back)(&tree.root.path)? {
                 result.not_rolled_back.push(tree.name.clone());
             }
@@ -219,21 +223,21 @@ impl Directories {
         if version > 1 {
             restore.section(&mut archive, Restore::database)?;
         }
-        for tree in &self.0.trees {
+        for tree in self.trees().iter() {
             restore.delete_others(tree, b"")?;
         }
         Ok(restore.result)
     }
 
     /// Returns what it omits.
-    fn write(&self, mut to: impl Write) -> io::Result<Vec<Gap>> {
+    fn write(&self, trees: &[Arc<Tree>], mut to: impl Write) -> io::Result<Vec<Gap>> {
         let (settings, mut omitted) = (&self.0.archiving, Vec::new());
         codec::write(&mut to, &VERSION)?;
-        for tree in &self.0.trees {
+        for tree in trees {
             write_tree(tree, &mut to)?;
         }
         codec::write(&mut to, &None::<Item>)?;
-        for tree in &self.0.trees {
+        for tree in trees {
             for key in tree.databases.found() {
                 // Anything with SQLite's header gets here, and an upload must not stop all backups.
                 match copy_database(tree, &key, settings) {
@@ -277,7 +281,6 @@ impl Restore<'_> {
         archive: &mut impl Read,
         put: impl Fn(&mut Self, &Tree, &[u8], Entry, Option<Staged>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let trees = &self.directories.0.trees;
         while let Some(Item {
             directory,
             key,
@@ -287,11 +290,15 @@ impl Restore<'_> {
             if self.complete.contains(&directory) {
                 self.seen.insert(path_id(&directory, &key));
             }
-            let tree = trees.iter().find(|tree| tree.name == directory);
-            let unknown = || io::Error::other("this node has no such directory");
+            let found = self.directories.tree_for_backup(&directory);
+            let tree = || {
+                found
+                    .as_ref()
+                    .map_err(|error| io::Error::other(error.to_string()))
+            };
             let mut staged = Ok(None);
             if matches!(entry.content, Content::File { .. }) {
-                let file = tree.ok_or_else(unknown).and_then(|tree| tree.stage());
+                let file = tree().and_then(|tree| tree.stage());
                 staged = match transfer::receive(archive, file, None)?.0 {
                     Received::Whole(file) => {
                         entry.content = file.content();
@@ -302,7 +309,7 @@ impl Restore<'_> {
                 };
             }
             let restored = staged.and_then(|staged| {
-                let tree = tree.ok_or_else(unknown)?;
+                let tree = tree()?;
                 tree.pace()?;
                 self.clear_way(tree, &key, &entry)?;
                 put(self, tree, &key, entry, staged)
@@ -377,7 +384,7 @@ impl Restore<'_> {
         let count = u64::from(entry.content.has_data());
         let current = tree.index().get(key)?.map(|record| record.entry);
         match current {
-            Some(it) if (&it.content, it.mode) == (&entry.content, entry.mode) => {
+            Some(it) if it.is_restored_as(&entry) => {
                 self.result.unchanged += count;
             }
             // Directories come after their contents, which may have created them.
@@ -417,6 +424,15 @@ impl Restore<'_> {
             result.restored += 1;
             Ok(())
         }))
+    }
+}
+
+impl Entry {
+    /// Whether a backup's version has nothing to add to this one. A directory that was made for its contents has the owner of
+    /// the directory above it, which may be the wrong one.
+    pub(crate) fn is_restored_as(&self, other: &Self) -> bool {
+        (&self.content, self.mode) == (&other.content, other.mode)
+            && (self.content != Content::Directory || self.owner == other.owner)
     }
 }
 

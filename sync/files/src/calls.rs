@@ -106,7 +106,8 @@ async fn respond(own: &Directories, peer: &str, request: Request) -> Outcome {
             own.hold_here(sent, is_write).await
         }
         Request::CatchUp(names) => {
-            let trees = || own.0.trees.iter().filter(|tree| names.contains(&tree.name));
+            let all = own.trees();
+            let trees = || all.iter().filter(|tree| names.contains(&tree.name));
             let is_current = || trees().all(|tree| tree.is_current());
             let was_current = is_current();
             for tree in trees() {
@@ -114,6 +115,7 @@ async fn respond(own: &Directories, peer: &str, request: Request) -> Outcome {
                 tokio::select! {
                     () = tree.await_follower(peer) => {}
                     () = tree.unavailable() => {}
+                    () = tree.stop.cancelled() => {}
                 }
             }
             match was_current && is_current() {

@@ -35,13 +35,15 @@ impl Directories {
     /// Whether a directory has been behind for more than a moment, so that the app must not serve.
     pub fn is_behind(&self) -> bool {
         let is_behind = |since: Instant| since.elapsed() > BEHIND_GRACE;
-        (self.0.trees.iter()).any(|tree| tree.behind_since.lock().is_some_and(is_behind))
+        self.trees()
+            .iter()
+            .any(|tree| tree.behind_since.lock().is_some_and(is_behind))
     }
 
     /// Whether another node would be a better writer: this one is behind, or cannot store the others' files.
     pub fn lacks_files(&self) -> bool {
         self.is_behind()
-            || self.0.trees.iter().any(|tree| {
+            || self.trees().iter().any(|tree| {
                 let kinds = [ProblemKind::Full, ProblemKind::Unavailable];
                 kinds.iter().any(|kind| tree.has_problem(*kind)) || tree.addition.lacks_files()
             })
@@ -49,8 +51,9 @@ impl Directories {
 
     /// For a new writer: fetches what only other nodes have, unless that stalls.
     pub async fn take_over(&self) {
-        let trees = || self.0.trees.iter();
-        while trees().any(|tree| tree.behind_since.lock().is_some()) {
+        let all = self.trees();
+        let trees = || all.iter();
+        while (self.trees().iter()).any(|tree| tree.behind_since.lock().is_some()) {
             sleep(POLL).await;
         }
         self.await_sources().await;
@@ -93,7 +96,7 @@ impl Directories {
     /// Waits for the peers to follow this node, or its first uploads would not wait for any of them.
     async fn await_followers(&self) {
         let members = self.0.members.borrow().clone();
-        for tree in &self.0.trees {
+        for tree in self.trees().iter() {
             for (node, _) in members.iter().filter(|(_, member)| !member.is_lossy) {
                 let is_linked = matches!(self.0.links.borrow().get(node), Some(Link::Up(_)));
                 if is_linked && !tree.progress.borrow().lacking.contains(node) {
@@ -119,7 +122,10 @@ impl Directories {
             let outcomes = join_all(fetches).await;
             let has_room = |tree: &Arc<Tree>| !tree.has_problem(ProblemKind::Full);
             if (outcomes.iter()).all(|outcome| *outcome == Some(Outcome::Replicated))
-                && (self.0.trees.iter()).all(|tree| tree.is_current() && has_room(tree))
+                && self
+                    .trees()
+                    .iter()
+                    .all(|tree| tree.is_current() && has_room(tree))
             {
                 return;
             }
@@ -129,7 +135,7 @@ impl Directories {
     fn has_silent_member(&self) -> bool {
         let members = self.0.members.borrow().clone();
         let is_live = |node: &String| members.get(node).is_some_and(|it| it.is_live);
-        self.0.trees.iter().any(|tree| {
+        self.trees().iter().any(|tree| {
             let progress = tree.progress.borrow();
             (progress.followers.iter()).any(|(node, it)| it.is_silent && is_live(node))
         })
@@ -144,12 +150,18 @@ impl Directories {
         }
     }
 
-    async fn fetch_all(&self, names: &[String]) {
-        let trees = || (self.0.trees.iter()).filter(|tree| names.contains(&tree.name));
+    pub(crate) async fn fetch_all(&self, names: &[String]) {
         loop {
-            let sessions = join_all(trees().map(|tree| tree.session())).await;
+            let all = self.trees();
+            let trees = || all.iter().filter(|tree| names.contains(&tree.name));
+            // A released tree has no further session.
+            let sessions = trees().map(|tree| tree.stop.run_until_cancelled(tree.session()));
+            let sessions = join_all(sessions).await;
             let lost = self.fetch_from_members(names).await;
-            let mut is_done = !sessions.iter().any(|session| session.is_cancelled());
+            let mut is_done = !sessions
+                .iter()
+                .flatten()
+                .any(|session| session.is_cancelled());
             for tree in trees() {
                 let is_behind = tree.behind_since.lock().is_some();
                 let lost = lost.as_ref().filter(|_| is_behind);

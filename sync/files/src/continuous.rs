@@ -78,7 +78,13 @@ impl Directories {
         mut write: impl FnMut(Version<'_>, &mut W) -> io::Result<()>,
     ) -> io::Result<()> {
         cursor.omitted = Vec::from_iter(self.0.archiving.ignored_files());
-        for tree in &self.0.trees {
+        let trees = self.trees();
+        let is_released = |name: &String| trees.iter().all(|tree| tree.name != *name);
+        // The mirror has a released path again, and a recovery must not put these older files over its own.
+        for (name, _) in cursor.feeds.extract_if(.., |name, _| is_released(name)) {
+            codec::write(&mut to, &Change::Clear(name))?;
+        }
+        for tree in trees.iter() {
             tree.require_backup_source()?;
             let (feed, head) = {
                 let index = tree.index();

@@ -128,6 +128,10 @@ impl Tree {
         if self.is_untouched(earliest(sent), is_write) {
             return Outcome::Replicated;
         }
+        let current = members.borrow().clone();
+        if let Some(outcome) = self.outcome_while_new(&current) {
+            return outcome;
+        }
         let started = Instant::now();
         let mut held = Held {
             sent,
@@ -167,7 +171,10 @@ impl Tree {
         if let Some(position) = held.position.filter(|_| held.is_late()) {
             self.stop_awaiting(position);
         }
-        if self.progress.borrow().wiped >= Some(sent) {
+        if self.adoption.is_some() && self.stop.is_cancelled() {
+            // The path was released meanwhile.
+            return Outcome::Pending;
+        } else if self.progress.borrow().wiped >= Some(sent) {
             return Outcome::Unknown;
         }
         let outcome = outcome.unwrap_or(Outcome::Isolated);

@@ -1,10 +1,15 @@
 //! The paths that are not replicated because of their names.
 
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use wildmatch::WildMatch;
 
+use crate::AdoptedPath;
+use crate::databases::main_of;
 use crate::entry::parents;
 
 /// Starts the name of a file that is still being received. Page replication uses it too, at any depth.
@@ -16,7 +21,16 @@ pub fn is_ignored(patterns: &[String], path: &Path) -> bool {
 }
 
 #[derive(Clone)]
-pub(crate) struct Ignore(Vec<Pattern>);
+pub(crate) struct Ignore {
+    patterns: Vec<Pattern>,
+    adopted: Option<Adopted>,
+}
+
+#[derive(Clone)]
+struct Adopted {
+    path: AdoptedPath,
+    dismissed: Arc<RwLock<Vec<PathBuf>>>,
+}
 
 #[derive(Clone)]
 struct Pattern {
@@ -34,12 +48,26 @@ impl Ignore {
             needs_directory: text.ends_with('/'),
             is_anchored: text.trim_end_matches('/').contains('/'),
         });
-        Self(patterns.collect())
+        Self {
+            patterns: patterns.collect(),
+            adopted: None,
+        }
+    }
+
+    /// Ignores everything in the root of an adopted path but that path, and the `dismissed` paths in it.
+    ///
+    /// No pattern applies. Those were chosen for other directories, and nothing else would copy what they match here.
+    pub(crate) fn beside(path: &AdoptedPath, dismissed: Arc<RwLock<Vec<PathBuf>>>) -> Self {
+        let path = path.clone();
+        Self {
+            patterns: Vec::new(),
+            adopted: Some(Adopted { path, dismissed }),
+        }
     }
 
     /// Whether everything in a directory is ignored.
     pub(crate) fn covers_contents(&self, key: &[u8]) -> bool {
-        !key.is_empty() && self.0.iter().any(|pattern| pattern.matches(key))
+        !key.is_empty() && self.patterns.iter().any(|pattern| pattern.matches(key))
     }
 
     /// Whether the path or a directory above it is ignored. A pattern with a final `/` excludes only the contents of a
@@ -48,10 +76,27 @@ impl Ignore {
         let name = key.rsplit(|byte| *byte == b'/').next().unwrap_or(key);
         name.starts_with(STAGING_PREFIX.as_bytes())
             || key == b"lost+found"
-            || self.0.iter().any(|pattern| {
+            || self.adopted.as_ref().is_some_and(|own| own.excludes(key))
+            || self.patterns.iter().any(|pattern| {
                 !pattern.needs_directory && pattern.matches(key)
                     || parents(key).any(|parent| pattern.matches(parent))
             })
+    }
+}
+
+impl Adopted {
+    fn excludes(&self, key: &[u8]) -> bool {
+        if key.is_empty() {
+            return false;
+        }
+        let top = key.split(|byte| *byte == b'/').next().unwrap_or(key);
+        let is_own =
+            |entry: &str| top == entry.as_bytes() || main_of(key) == Some(entry.as_bytes());
+        if !self.path.entry().is_none_or(is_own) {
+            return true;
+        }
+        let path = self.path.root().join(OsStr::from_bytes(key));
+        (self.dismissed.read().iter()).any(|dismissed| path.starts_with(dismissed))
     }
 }
 

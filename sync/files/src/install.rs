@@ -18,7 +18,6 @@ use rustix::io::Errno;
 use tracing::{debug, info};
 
 use crate::entry::{Content, Entry, display, parents};
-use crate::ignore::STAGING_PREFIX;
 use crate::index::{Index, Record};
 use crate::reading::hash_until;
 use crate::root::{Place, Stat};
@@ -359,7 +358,14 @@ impl Tree {
                 AtFlags::empty(),
             );
         }
-        self.set_attributes(staged.file()?, entry)?;
+        // The continuous backup does not know a database's owner. The root of an adopted path is seldom the app's, so
+        // the database's own directory stands in, as on a standby.
+        let directory = fs::fstat(&place.parent)?.into();
+        let mut entry = entry.clone();
+        if self.adoption.is_some() && entry.owner.is_none() {
+            entry.owner = self.owners.of(&directory, &self.root.stat());
+        }
+        self.set_attributes(staged.file()?, &entry)?;
         staged.file()?.sync_all()?;
         staged.rename(&place, RenameFlags::NOREPLACE)
     }
@@ -409,7 +415,7 @@ impl Tree {
     fn make_directory(&self, place: &Place<'_>, entry: &Entry) -> io::Result<()> {
         let parent = &place.parent;
         // The name is fixed, so that the next attempt removes what a crash has left. The index's lock excludes others.
-        let name = format!("{STAGING_PREFIX}directory");
+        let name = format!("{}directory", self.staging_prefix());
         let remove = || {
             let _ = fs::unlinkat(parent, &name, AtFlags::REMOVEDIR);
         };
@@ -480,7 +486,7 @@ impl Tree {
         let random = getrandom::u64().map_err(io::Error::other)?;
         Ok(Staged {
             root: self.root.open()?,
-            name: format!("{STAGING_PREFIX}{random:016x}"),
+            name: format!("{}{random:016x}", self.staging_prefix()),
             file: None,
             hasher: blake3::Hasher::new(),
             base: None,

@@ -5,6 +5,7 @@
 //! that loses packets gets no time at all, because it would use most of it for every file and never exceed it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tracing::warn;
@@ -109,7 +110,7 @@ impl Directories {
     pub fn lagging(&self) -> BTreeSet<String> {
         let members = self.0.members.borrow().clone();
         let mut lagging = BTreeSet::new();
-        for tree in &self.0.trees {
+        for tree in self.trees().iter() {
             let progress = tree.progress.borrow();
             let position = progress.own_change.map_or(0, |(position, _)| position);
             for (node, follower) in &progress.followers {
@@ -130,15 +131,8 @@ impl Directories {
 
     /// Waits until a node may have begun to lag. Only one task may call it.
     pub async fn lag_begins(&self) {
-        if self.0.trees.is_empty() {
-            return std::future::pending().await;
-        }
-        let signals = self
-            .0
-            .trees
-            .iter()
-            .map(|tree| Box::pin(tree.lag_changed.notified()));
-        futures_util::future::select_all(signals).await;
+        let signal = |tree: Arc<Tree>| async move { tree.lag_changed.notified().await };
+        self.for_each_tree(signal).await;
     }
 }
 

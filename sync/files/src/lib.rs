@@ -6,6 +6,7 @@
 //! - `entry`, `index`, `journal`: the versions of a path, and their storage.
 //! - `watcher`, `scanner`, `scan`, `writers`, `maintenance`: find this node's changes.
 //! - `added`: a directory that becomes replicated in a running cluster.
+//! - `adopted`: a path that becomes replicated without a setting or a restart.
 //! - `wipes`: distinguishes deletions from lost storage.
 //! - `source`, `follower`, `transfer`, `install`: move versions between nodes and apply them.
 //! - `reading`, `open_copies`, `recent`: files that stay open, on their own node and on the others.
@@ -18,6 +19,7 @@
 
 mod acl;
 mod added;
+mod adopted;
 mod archive;
 mod calls;
 mod catch_up;
@@ -66,17 +68,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use futures_util::future::{BoxFuture, join_all, try_join_all};
-use parking_lot::Mutex;
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use parking_lot::{Mutex, RwLock};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 pub use added::{Added, OwnFiles, forget_removed, list_copy};
+pub use adopted::{ADOPTED_MAX, AdoptedPath, Source};
 pub use archive::Gap;
 pub use archive::{Archive, FilesRestored, SqliteAccess};
 pub use check::{ArchiveCheck, check_archive};
@@ -91,6 +96,7 @@ pub use verify::DirectoryCheck;
 pub use versions::{Kept, KeptFile};
 pub use wipes::RunningJob;
 
+use adopted::Adoption;
 use calls::Request;
 use peers::{Link, Links};
 use tree::Tree;
@@ -168,6 +174,13 @@ pub struct Config {
     /// Whether a restore only adds to the directory at this path, and neither replaces nor deletes its files. Each restore
     /// asks anew, and fails with an error. Default: to none.
     pub is_never_rolled_back: fn(&Path) -> io::Result<bool>,
+    /// Whether a backup may add the adopted paths that it names. That lets it write anywhere, so it is only for a node whose
+    /// backups root has chosen. Default: false.
+    pub adopts_from_backups: bool,
+    /// The first value for [`Directories::set_dismissed`].
+    pub dismissed: Vec<PathBuf>,
+    /// Stands for `/` in the adopted paths, so that the nodes of a test can share a host.
+    host_root: PathBuf,
 }
 
 impl Config {
@@ -184,7 +197,15 @@ impl Config {
             has_run_before: false,
             lag_max: Duration::from_secs(20),
             is_never_rolled_back: |_| Ok(false),
+            adopts_from_backups: false,
+            dismissed: Vec::new(),
+            host_root: "/".into(),
         }
+    }
+
+    fn overlaps(&self, adopted: &AdoptedPath) -> bool {
+        let mut paths = self.directories.values().chain([&self.state_dir]);
+        paths.any(|path| adopted.overlaps(&resolve(path)))
     }
 
     fn check(&self) -> io::Result<()> {
@@ -208,14 +229,19 @@ impl Config {
 pub struct Directories(Arc<Shared>);
 
 struct Shared {
-    trees: Vec<Arc<Tree>>,
+    config: Config,
+    trees: watch::Sender<Arc<[Arc<Tree>]>>,
+    /// Held while a tree is added or removed.
+    adopting: Mutex<()>,
+    dismissed: Arc<RwLock<Vec<PathBuf>>>,
+    last_adoption: watch::Sender<Option<std::time::SystemTime>>,
+    is_writer: Arc<AtomicBool>,
     connect: Connect,
     members: watch::Sender<Members>,
     links: watch::Sender<Links>,
     /// The nodes that have been connected since the start.
     met: Mutex<BTreeSet<String>>,
     databases: watch::Sender<DatabasePaths>,
-    warns_of_databases: bool,
     archiving: Arc<archive::Settings>,
     stop: CancellationToken,
 }
@@ -232,31 +258,34 @@ impl Directories {
         sqlite: Option<Box<dyn SqliteAccess>>,
     ) -> io::Result<Self> {
         config.check()?;
-        let (databases, stop) = (watch::Sender::default(), CancellationToken::new());
-        let archiving = Arc::new(archive::Settings::new(config, sqlite));
-        let trees = config.directories.iter().map(|(name, path)| {
-            let tree = Tree::open(
-                name,
-                path,
-                config,
-                databases.clone(),
-                archiving.clone(),
-                stop.clone(),
-            );
-            let context = |error| io::Error::other(format!("{}: {error}", path.display()));
-            tree.map(Arc::new).map_err(context)
-        });
-        Ok(Self(Arc::new(Shared {
-            trees: trees.collect::<io::Result<_>>()?,
+        let shared = Shared {
+            config: config.clone(),
+            trees: watch::Sender::default(),
+            adopting: Mutex::default(),
+            dismissed: Arc::new(RwLock::new(config.dismissed.clone())),
+            last_adoption: watch::Sender::default(),
+            is_writer: Arc::default(),
             connect,
             members: watch::Sender::default(),
             links: watch::Sender::default(),
             met: Mutex::default(),
-            databases,
-            warns_of_databases: config.warns_of_databases,
-            archiving,
-            stop,
-        })))
+            databases: watch::Sender::default(),
+            archiving: Arc::new(archive::Settings::new(config, sqlite)),
+            stop: CancellationToken::new(),
+        };
+        let mut trees = Vec::new();
+        for (name, path) in &config.directories {
+            trees.push(shared.open_tree(name, path, None)?);
+        }
+        for adopted in AdoptedPath::stored(&config.state_dir)? {
+            if config.overlaps(&adopted) {
+                added::forget_index(&config.state_dir.join(adopted.name()))?;
+            } else {
+                trees.push(shared.open_adopted(adopted, None)?);
+            }
+        }
+        shared.trees.send_replace(trees.into());
+        Ok(Self(Arc::new(shared)))
     }
 
     /// Replicates until the future is dropped. It cannot be run again.
@@ -265,38 +294,66 @@ impl Directories {
     /// A thread cannot be started or has panicked, or inotify cannot be polled.
     pub async fn run(&self) -> io::Result<()> {
         let _stop = self.0.stop.clone().drop_guard();
-        let trees = self.0.trees.iter().map(|tree| async move {
-            let (scanned, (alive, ended)) = (tree.clone(), tokio::sync::oneshot::channel::<()>());
-            let thread = std::thread::Builder::new().name("directory-scan".to_owned());
-            thread.spawn(move || {
-                scanner::run(&scanned);
-                drop(alive);
-            })?;
-            tokio::select! {
-                failed = tree.watcher.run() => failed,
-                _ = ended => Err(io::Error::other("the scanner has stopped")),
-                () = maintenance::run(tree.clone(), self.0.members.subscribe()) => Ok(()),
-                () = self.watch_refills(tree) => Ok(()),
-            }
-        });
         tokio::select! {
-            failed = try_join_all(trees) => failed.map(drop),
+            failure = self.for_each_tree(|tree| self.run_tree(tree)) => Err(failure),
             () = self.connect_members() => Ok(()),
+        }
+    }
+
+    async fn run_tree(&self, tree: Arc<Tree>) -> io::Error {
+        let scanned = tree.clone();
+        let (alive, ended) = tokio::sync::oneshot::channel::<()>();
+        let thread = std::thread::Builder::new().name("directory-scan".to_owned());
+        let scanning = move || {
+            scanner::run(&scanned);
+            drop(alive);
+        };
+        if let Err(error) = thread.spawn(scanning) {
+            return error;
+        }
+        let refilling = async {
+            tokio::join!(self.settle_adopted(&tree), self.watch_refills(&tree));
+        };
+        tokio::select! {
+            Err(error) = tree.watcher.run() => return error,
+            _ = ended => {}
+            () = maintenance::run(tree.clone(), self.0.members.subscribe()) => {}
+            () = refilling => {}
+        }
+        io::Error::other("the scanner has stopped")
+    }
+
+    /// Runs `work` for each tree, also for those that are adopted later, until that tree is released. Returns the first
+    /// result.
+    async fn for_each_tree<F: Future>(&self, work: impl Fn(Arc<Tree>) -> F) -> F::Output {
+        let mut changes = self.0.trees.subscribe();
+        let mut started = Arc::<[Arc<Tree>]>::default();
+        let mut running = FuturesUnordered::new();
+        loop {
+            let current = changes.borrow_and_update().clone();
+            let is_new = |tree: &&Arc<Tree>| !started.iter().any(|old| Arc::ptr_eq(old, tree));
+            for tree in current.iter().filter(is_new) {
+                let stop = tree.stop.clone();
+                let working = work(tree.clone());
+                running.push(async move {
+                    let result = stop.run_until_cancelled(working).await;
+                    result.filter(|_| !stop.is_cancelled())
+                });
+            }
+            started = current;
+            tokio::select! {
+                _ = changes.changed() => {}
+                Some(result) = running.next() => if let Some(result) = result {
+                    return result;
+                },
+            }
         }
     }
 
     /// Sets the other nodes of the cluster.
     pub fn set_members(&self, members: Members) {
-        let out_of_sync = members
-            .iter()
-            .filter(|(_, member)| !member.is_in_sync || member.is_lossy);
-        let out_of_sync = Vec::from_iter(out_of_sync.map(|(node, _)| node.clone()));
-        for tree in &self.0.trees {
-            if std::mem::replace(&mut *tree.out_of_sync.lock(), out_of_sync.clone()) != out_of_sync
-            {
-                // The sessions that wait for a claim check it again.
-                tree.fetching.send_modify(|_| {});
-            }
+        for tree in self.trees().iter() {
+            tree.set_members(&members);
         }
         (self.0.members).send_if_modified(|old| std::mem::replace(old, members.clone()) != members);
     }
@@ -308,7 +365,7 @@ impl Directories {
 
     /// Whether a request that this node's app received after `sent` has certainly changed no file. Does not wait.
     pub fn is_untouched(&self, sent: Instant, is_write: bool) -> bool {
-        (self.0.trees.iter()).all(|tree| tree.is_untouched(sent, is_write))
+        (self.0.trees.borrow().iter()).all(|tree| tree.is_untouched(sent, is_write))
     }
 
     /// Waits, for a bounded time, until the other nodes have the files that this node's app has closed since `sent`.
@@ -317,8 +374,10 @@ impl Directories {
         if self.is_untouched(hold::earliest(sent), is_write) {
             return Outcome::Replicated;
         }
-        let (trees, members) = (self.0.trees.iter(), self.0.members.subscribe());
-        let outcomes = join_all(trees.map(|tree| tree.hold(sent, is_write, &members))).await;
+        let trees = self.trees();
+        let members = self.0.members.subscribe();
+        let holds = trees.iter().map(|tree| tree.hold(sent, is_write, &members));
+        let outcomes = join_all(holds).await;
         outcomes.into_iter().max().unwrap_or(Outcome::Replicated)
     }
 
@@ -361,7 +420,7 @@ impl Directories {
     /// Before a graceful stop: hands this node's last changes to the others, and saves the indexes.
     pub async fn flush(&self) {
         let _ = timeout(LINK_WAIT, self.hold_here(Instant::now(), false)).await;
-        for tree in &self.0.trees {
+        for tree in self.trees().iter() {
             let tree = tree.clone();
             // Without a checkpoint, the next start reads the recent files again.
             let _ = timeout(
@@ -372,8 +431,39 @@ impl Directories {
         }
     }
 
+    fn trees(&self) -> Arc<[Arc<Tree>]> {
+        self.0.trees.borrow().clone()
+    }
+
+    fn tree(&self, name: &str) -> Option<Arc<Tree>> {
+        self.trees().iter().find(|tree| tree.name == name).cloned()
+    }
+
     fn names(&self) -> Vec<String> {
-        self.0.trees.iter().map(|tree| tree.name.clone()).collect()
+        self.trees().iter().map(|tree| tree.name.clone()).collect()
+    }
+}
+
+impl Shared {
+    fn open_tree(
+        &self,
+        name: &str,
+        root: &Path,
+        adoption: Option<Adoption>,
+    ) -> io::Result<Arc<Tree>> {
+        let context = |error| io::Error::other(format!("{}: {error}", root.display()));
+        let tree = Tree::open(name, root, adoption, self);
+        tree.map(Arc::new).map_err(context)
+    }
+
+    fn open_adopted(&self, path: AdoptedPath, source: Option<Source>) -> io::Result<Arc<Tree>> {
+        let adoption = Adoption::new(path.clone(), source);
+        let root = self
+            .config
+            .host_root
+            .iter()
+            .chain(path.root().iter().skip(1));
+        self.open_tree(&path.name(), &PathBuf::from_iter(root), Some(adoption))
     }
 }
 

@@ -116,8 +116,10 @@ impl Mirror {
     /// others. After an error, only a stream that begins with a base copy may follow.
     pub fn apply(&mut self, selection: Selection, mut part: impl BufRead) -> io::Result<()> {
         let directories = self.directories.clone();
-        let trees = &directories.0.trees;
-        trees.iter().try_for_each(|tree| tree.require_caught_up())?;
+        directories
+            .trees()
+            .iter()
+            .try_for_each(|tree| tree.require_caught_up())?;
         let mut seen = selection.kept;
         let mut cleared = Vec::new();
         let mut deleted = Vec::new();
@@ -137,19 +139,27 @@ impl Mirror {
                 Change::Put(item) | Change::Append(item) => item,
                 Change::Stored(..) => return Err(codec::corrupt()),
             };
-            let tree = trees.iter().find(|tree| tree.name == directory);
+            let tree = directories.tree_for_backup(&directory);
             let path = (directory, key);
             self.stored.remove(&path);
             let has_failed = self.failures.remove(&path).is_some();
             if entry.content == Content::Deleted {
-                deleted.extend(tree.map(|tree| (tree, path)));
+                deleted.extend(tree.ok().map(|tree| (tree, path)));
                 continue;
             }
             let tree = match tree {
-                Some(_) if is_append && has_failed => Err("its earlier content is missing"),
-                tree => tree.ok_or("this node has no such directory"),
+                Ok(_) if is_append && has_failed => {
+                    Err("its earlier content is missing".to_owned())
+                }
+                tree => tree.map_err(|error| error.to_string()),
             };
-            match put(tree, &path.1, entry, is_append, &mut part)? {
+            match put(
+                tree.as_deref().map_err(String::as_str),
+                &path.1,
+                entry,
+                is_append,
+                &mut part,
+            )? {
                 Ok(content) => {
                     let stored = |chunks: &blake3::Hash| Stored {
                         chunks: *chunks,
@@ -162,11 +172,18 @@ impl Mirror {
             }
             seen.insert(path);
         }
-        for tree in trees.iter().filter(|tree| cleared.contains(&tree.name)) {
+        for tree in cleared.iter().filter_map(|name| directories.tree(name)) {
+            // The other site has released the path, and its mirror has the files again.
+            if let Some(adoption) = &tree.adoption
+                && seen.iter().all(|(name, _)| *name != tree.name)
+            {
+                directories.release(&adoption.path)?;
+                continue;
+            }
             tree.each_below(b"", |key, record| {
                 let path = (tree.name.clone(), key.to_vec());
                 if record.entry.content != Content::Deleted && !seen.contains(&path) {
-                    deleted.push((tree, path));
+                    deleted.push((tree.clone(), path));
                 }
                 Ok(())
             })?;
@@ -176,7 +193,7 @@ impl Mirror {
         for (tree, path) in deleted {
             tree.pace()?;
             self.stored.remove(&path);
-            if let Err(error) = delete(tree, &path.1) {
+            if let Err(error) = delete(&tree, &path.1) {
                 self.failures.insert(path, error.to_string());
             }
         }
@@ -192,7 +209,7 @@ impl Mirror {
     fn has(&self, path: &Path, changes: &Changes) -> io::Result<bool> {
         let stored = self.stored.get(path);
         let stored = stored.filter(|it| Some(it.chunks) == changes.chunks);
-        let tree = (self.directories.0.trees.iter()).find(|tree| tree.name == path.0);
+        let tree = self.directories.tree(&path.0);
         let Some((stored, tree)) = stored.zip(tree) else {
             return Ok(false);
         };
@@ -212,7 +229,7 @@ impl std::fmt::Debug for Mirror {
 /// Installs a version, and returns its content. The outer error is that of `part`, from which a file's content is read
 /// even if it cannot be stored.
 fn put(
-    tree: Result<&std::sync::Arc<Tree>, &'static str>,
+    tree: Result<&Tree, &str>,
     key: &[u8],
     mut entry: Entry,
     is_append: bool,
@@ -237,7 +254,7 @@ fn put(
             tree.each_below(key, |below, _| delete(tree, below))?;
         }
         let current = tree.index().get(key)?.map(|record| record.entry);
-        if current.is_some_and(|it| it.content == entry.content && it.mode == entry.mode) {
+        if current.is_some_and(|it| it.is_restored_as(&entry)) {
             return Ok(());
         }
         tree.put_back(key, entry, staged)

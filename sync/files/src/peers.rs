@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use basic_os::backoff::Backoff;
 use basic_os::pace;
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
@@ -49,11 +49,11 @@ impl Directories {
                 Hello::Feed(asked) => {
                     let name = asked.strip_suffix(FEED_SUFFIX).unwrap_or(&asked);
                     let is_outdated = name == asked;
-                    let Some(tree) = self.0.trees.iter().find(|tree| tree.name == name) else {
+                    let Some(tree) = self.tree(name) else {
                         return codec::send(&mut stream, &None::<u64>).await;
                     };
                     let session = timeout(HANDSHAKE_TIMEOUT, tree.session()).await?;
-                    let (tree, peer) = (tree.clone(), peer.clone());
+                    let peer = peer.clone();
                     Blocking::run(stream, session, move |link| {
                         link.is_outdated = is_outdated;
                         source::serve(&tree, &peer, link)
@@ -106,9 +106,9 @@ impl Directories {
         let Some(address) = live_address(&members.borrow()) else {
             return;
         };
-        let feeds = (self.0.trees.iter()).map(|tree| self.keep_following(tree, &node, address));
+        let feeds = self.for_each_tree(|tree| self.keep_following(tree, &node, address));
         tokio::select! {
-            _ = join(self.keep_calling(&node, address), join_all(feeds)) => {}
+            _ = join(self.keep_calling(&node, address), feeds) => {}
             _ = members.wait_for(|members| live_address(members) != Some(address)) => {}
         }
         self.0.links.send_modify(|links| drop(links.remove(&node)));
@@ -118,12 +118,8 @@ impl Directories {
         let set =
             |link| (self.0.links).send_modify(|links| drop(links.insert(node.to_owned(), link)));
         let note_names = |names: &[String]| {
-            for tree in &self.0.trees {
-                tree.progress
-                    .send_modify(|progress| match names.contains(&tree.name) {
-                        true => drop(progress.lacking.remove(node)),
-                        false => drop(progress.lacking.insert(node.to_owned())),
-                    });
+            for tree in self.trees().iter() {
+                tree.note_offer(node, names.contains(&tree.name));
             }
         };
         let mut reconnection = Reconnection::new();
@@ -183,7 +179,7 @@ impl Directories {
     }
 
     fn note_silence(&self, node: &str, is_silent: bool) {
-        for tree in &self.0.trees {
+        for tree in self.trees().iter() {
             let has_changed = tree.progress.send_if_modified(|progress| {
                 let follower = progress.followers.get_mut(node);
                 follower
@@ -202,17 +198,24 @@ impl Directories {
         }
     }
 
-    async fn keep_following(&self, tree: &Arc<Tree>, node: &str, address: SocketAddr) {
+    async fn keep_following(&self, tree: Arc<Tree>, node: &str, address: SocketAddr) {
         let mut reconnection = Reconnection::new();
         loop {
             let following = async {
-                let mut progress = tree.progress.subscribe();
-                drop(progress.wait_for(|it| !it.lacking.contains(node)).await);
+                let is_adopted = tree.adoption.is_some();
+                // A peer names its directories when it connects, but may adopt a path at any time.
+                if !is_adopted {
+                    let mut progress = tree.progress.subscribe();
+                    drop(progress.wait_for(|it| !it.lacking.contains(node)).await);
+                }
                 let session = tree.session().await;
                 let name = format!("{}{FEED_SUFFIX}", tree.name);
                 let mut opened = self.open_feed(node, address, name).await?;
+                if is_adopted {
+                    tree.note_offer(node, opened.is_some());
+                }
                 // Upgrade from 0.2.0: that release offers the feed only under the directory's own name.
-                let is_outdated = opened.is_none();
+                let is_outdated = opened.is_none() && !is_adopted;
                 if is_outdated {
                     opened = self.open_feed(node, address, tree.name.clone()).await?;
                 }
@@ -254,6 +257,19 @@ impl Directories {
         let mut stream = timeout(HANDSHAKE_TIMEOUT, connecting).await??;
         codec::send(&mut stream, hello).await?;
         Ok(stream)
+    }
+}
+
+impl Tree {
+    /// Notes whether a peer replicates this directory.
+    fn note_offer(&self, node: &str, is_offered: bool) {
+        self.progress.send_if_modified(|progress| {
+            if is_offered {
+                progress.lacking.remove(node)
+            } else {
+                progress.lacking.insert(node.to_owned())
+            }
+        });
     }
 }
 

@@ -25,13 +25,14 @@ impl Directories {
     /// `None` if the other nodes have every file that has been closed here, which costs one system call for each
     /// directory. Otherwise the future ends once they have, or after 20 s.
     pub fn publish(&self) -> Option<BoxFuture<'static, ()>> {
-        if self.0.trees.iter().all(|tree| tree.is_published()) {
+        if self.0.trees.borrow().iter().all(|tree| tree.is_published()) {
             return None;
         }
         let this = self.clone();
         Some(Box::pin(async move {
             let members = this.0.members.subscribe();
-            let trees = this.0.trees.iter().filter(|tree| !tree.is_published());
+            let trees = this.trees();
+            let trees = trees.iter().filter(|tree| !tree.is_published());
             join_all(trees.map(|tree| tree.await_published(&members))).await;
         }))
     }

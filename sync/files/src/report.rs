@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::adopted::Adoption;
 use crate::entry::{display, now};
 use crate::peers::Link;
 use crate::tree::Tree;
@@ -178,8 +179,7 @@ impl ProblemKind {
 impl Directories {
     /// The state of this node's directories.
     pub fn status(&self) -> Vec<DirectoryStatus> {
-        self.0
-            .trees
+        self.trees()
             .iter()
             .map(|tree| self.status_of(tree))
             .collect()
@@ -198,9 +198,11 @@ impl Directories {
             let current = progress.followers.iter().filter(|(_, it)| it.is_expected());
             current.map(|(node, _)| node.clone()).collect()
         };
+        let adopted = tree.adoption.as_ref().map(|adoption| adoption.path.path());
+        let path = adopted.unwrap_or_else(|| tree.root.path.clone());
         DirectoryStatus {
             name: tree.name.clone(),
-            path: tree.root.path.display().to_string(),
+            path: path.display().to_string(),
             state: state.to_owned(),
             files,
             bytes,
@@ -227,7 +229,7 @@ impl Directories {
             ));
         }
         let databases = tree.databases.found().into_iter().filter_map(|key| {
-            if self.0.warns_of_databases {
+            if self.0.config.warns_of_databases {
                 return Some(line(&key, "a copy of the file would be corrupt"));
             }
             (str::from_utf8(&key).is_err()).then(|| line(&key, "its path is not UTF-8"))
@@ -250,7 +252,9 @@ impl Directories {
             let cause = "it waits for the files of the node that was the writer when it was added";
             peers.push(line(b"", cause));
         }
-        found.push((ProblemKind::Peer, peers));
+        if !tree.adoption.as_ref().is_some_and(Adoption::is_recent) {
+            found.push((ProblemKind::Peer, peers));
+        }
         let found = found.into_iter().filter(|(_, lines)| !lines.is_empty());
         let problems = found.map(|(kind, lines)| DirectoryProblem {
             kind,

@@ -11,7 +11,6 @@ use rustix::fs::{AtFlags, Dir, FileType, FlockOperation, SeekFrom};
 use rustix::io::Errno;
 
 use crate::entry::{Content, Entry, Key, join, merge_time, now};
-use crate::ignore::STAGING_PREFIX;
 use crate::index::Record;
 use crate::report::ProblemKind;
 use crate::root::{Place, Stat};
@@ -285,14 +284,12 @@ impl Tree {
 
     /// Removes what a crash left of incoming files. No session may be running.
     pub(crate) fn remove_staged(&self) -> io::Result<()> {
+        let prefix = self.staging_prefix();
         let root = self.root.open()?;
         for item in Dir::read_from(&root)? {
             let item = item?;
             // Incoming files with a longer name belong to page replication, which may be running.
-            let rest = item
-                .file_name()
-                .to_bytes()
-                .strip_prefix(STAGING_PREFIX.as_bytes());
+            let rest = item.file_name().to_bytes().strip_prefix(prefix.as_bytes());
             if rest.is_some_and(|rest| rest.iter().all(u8::is_ascii_hexdigit)) {
                 let name = item.file_name();
                 if rustix::fs::unlinkat(&root, name, AtFlags::empty()).is_err() {

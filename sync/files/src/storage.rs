@@ -63,8 +63,7 @@ impl Tree {
 impl Directories {
     /// Why the app cannot create files in one of the directories.
     pub fn unwritable(&self) -> Option<String> {
-        self.0
-            .trees
+        self.trees()
             .iter()
             .find_map(|tree| tree.storage.lock().fault.clone())
     }
@@ -72,8 +71,9 @@ impl Directories {
     /// Whether this node lacks other nodes' files because a file system has not taken them. Trouble with a single path
     /// does not count.
     pub fn lacks_storage(&self) -> bool {
-        let mut trees = self.0.trees.iter();
-        trees.any(|tree| tree.has_problem(ProblemKind::Full) || tree.storage.lock().has_refused)
+        self.trees()
+            .iter()
+            .any(|tree| tree.has_problem(ProblemKind::Full) || tree.storage.lock().has_refused)
     }
 }
 

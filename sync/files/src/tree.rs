@@ -13,14 +13,13 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::Config;
 use crate::added::Addition;
-use crate::archive::Settings;
+use crate::adopted::{Adoption, Source};
 use crate::churn::Churn;
-use crate::databases::{DatabasePaths, Databases};
+use crate::databases::Databases;
 use crate::entry::{Entry, Key, Stamp, display};
 use crate::hold::Progress;
-use crate::ignore::Ignore;
+use crate::ignore::{Ignore, STAGING_PREFIX};
 use crate::index::{Index, Record, Store};
 use crate::journal::Journal;
 use crate::kept::VersionStore;
@@ -34,6 +33,7 @@ use crate::unclosed::Unclosed;
 use crate::watcher::Watcher;
 use crate::wipes::Wipes;
 use crate::writers::Displaced;
+use crate::{Members, Shared};
 
 /// Changes in memory at which their producer makes a checkpoint itself.
 const UNSAVED_MAX: usize = 20_000;
@@ -57,6 +57,8 @@ pub(crate) struct Tree {
     pub(crate) conflicts: VersionStore,
     pub(crate) wipes: Wipes,
     pub(crate) addition: Addition,
+    /// `None` for a configured directory.
+    pub(crate) adoption: Option<Adoption>,
     pub(crate) unclosed: Unclosed,
     /// Locked after `index`.
     pub(crate) readings: Readings,
@@ -76,7 +78,7 @@ pub(crate) struct Tree {
     /// No query has to wait for a change from before this time.
     pub(crate) published: watch::Sender<Instant>,
     pub(crate) churn: Mutex<Churn>,
-    /// See [`Config::lag_max`].
+    /// See [`crate::Config::lag_max`].
     pub(crate) lag_max: std::time::Duration,
     pub(crate) lag_changed: tokio::sync::Notify,
     pub(crate) storage: Mutex<Storage>,
@@ -109,28 +111,38 @@ impl Tree {
     pub(crate) fn open(
         name: &str,
         path: &Path,
-        config: &Config,
-        databases: watch::Sender<DatabasePaths>,
-        archiving: Arc<Settings>,
-        stop: CancellationToken,
+        adoption: Option<Adoption>,
+        shared: &Shared,
     ) -> io::Result<Self> {
+        let config = &shared.config;
         let state = config.state_dir.join(name);
         let mut private = std::fs::DirBuilder::new();
         private.recursive(true).mode(0o700).create(&state)?;
-        let addition = Addition::open(&state, config.has_run_before)?;
+        let source = adoption.as_ref().and_then(|adoption| adoption.source);
+        let may_be_added = source.map_or(config.has_run_before, |source| source != Source::Backup);
+        let addition = Addition::open(&state, may_be_added, shared.is_writer.clone())?;
         let (store, mut index) = Store::open(&state)?;
-        let mut patterns = config.ignore.clone();
+        let (ignore, mut patterns) = match &adoption {
+            None => (Ignore::new(&config.ignore), config.ignore.clone()),
+            Some(Adoption { path, .. }) => {
+                let inside = config.dismissed.iter().filter(|other| path.overlaps(other));
+                let inside = inside.map(|other| other.display().to_string()).collect();
+                (Ignore::beside(path, shared.dismissed.clone()), inside)
+            }
+        };
         // Differs from what older agents have stored, which skipped the directories that these patterns match.
-        patterns.extend((config.ignore.iter().any(|it| it.ends_with('/'))).then(String::new));
+        patterns.extend((patterns.iter().any(|it| it.ends_with('/'))).then(String::new));
         if index.summary.ignore != patterns {
             index.summary.ignore = patterns;
             index.summary.cursors.clear();
             index.summary.feed = getrandom::u64().map_err(io::Error::other)?;
         }
-        let (root, ignore) = (Root::new(path.to_owned()), Ignore::new(&config.ignore));
+        let root = Root::new(path.to_owned());
         let sessions = CancellationToken::new();
         sessions.cancel();
-        let databases = Arc::new(Databases::new(name, &root, config, databases, archiving));
+        let found = shared.databases.clone();
+        let databases = Databases::new(name, &root, config, found, shared.archiving.clone());
+        let databases = Arc::new(databases);
         if !addition.is_settled() {
             databases.withhold();
         }
@@ -140,11 +152,12 @@ impl Tree {
             watcher: Watcher::new(ignore.clone(), databases.clone())?,
             databases,
             ignore,
-            owners: Owners::read(),
+            owners: Owners::read(adoption.is_some()),
             trash: VersionStore::open(state.join("trash"), Some(config.trash_max))?,
             conflicts: VersionStore::open(state.join("conflicts"), None)?,
             wipes: Wipes::new(config),
             addition,
+            adoption,
             unclosed: Unclosed::default(),
             readings: Readings::default(),
             open_copies: OpenCopies::default(),
@@ -165,15 +178,38 @@ impl Tree {
             problems: Mutex::default(),
             is_unwatched: AtomicBool::new(false),
             is_refilling: watch::Sender::new(false),
-            behind_since: Mutex::new(Some(Instant::now())),
+            // The app runs on while a path is adopted.
+            behind_since: Mutex::new(source.is_none().then(Instant::now)),
             staged_bytes: Arc::default(),
             sent_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
-            stop,
+            stop: shared.stop.child_token(),
             actor: AtomicU64::new(getrandom::u64().map_err(io::Error::other)?),
             store: Mutex::new(store),
             index: Mutex::new(index),
         })
+    }
+
+    pub(crate) fn set_members(&self, members: &Members) {
+        let out_of_sync = members
+            .iter()
+            .filter(|(_, member)| !member.is_in_sync || member.is_lossy);
+        let out_of_sync = Vec::from_iter(out_of_sync.map(|(node, _)| node.clone()));
+        if std::mem::replace(&mut *self.out_of_sync.lock(), out_of_sync.clone()) != out_of_sync {
+            // The sessions that wait for a claim check it again.
+            self.fetching.send_modify(|_| {});
+        }
+    }
+
+    /// Begins the name of a file that this tree is receiving. Adopted trees can share their root, so each has its own.
+    pub(crate) fn staging_prefix(&self) -> String {
+        match self.adoption {
+            Some(_) => format!(
+                "{STAGING_PREFIX}{:.8}",
+                blake3::hash(self.name.as_bytes()).to_hex()
+            ),
+            None => STAGING_PREFIX.to_owned(),
+        }
     }
 
     pub(crate) fn index(&self) -> MutexGuard<'_, Index> {

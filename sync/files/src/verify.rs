@@ -56,14 +56,14 @@ impl Directories {
                     || tree.progress.borrow().lacking.contains(node)
             })
         };
-        while !self.0.trees.iter().all(|tree| is_resumed(tree)) {
+        while !self.trees().iter().all(|tree| is_resumed(tree)) {
             sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn check_all(&self, repair: bool) -> io::Result<Vec<DirectoryCheck>> {
         let mut checks = Vec::new();
-        for tree in &self.0.trees {
+        for tree in self.trees().iter() {
             let (surveyed, checked) = (tree.clone(), tree.clone());
             spawn_blocking(move || surveyed.survey()).await??;
             if !tree.settle().await {

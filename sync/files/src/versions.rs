@@ -47,7 +47,8 @@ pub struct KeptFile {
 impl Directories {
     /// The newest 1,000 versions of each directory whose paths start with `prefix`. Reads the disk.
     pub fn kept(&self, kept: Kept, prefix: &str) -> Vec<KeptFile> {
-        let all = self.0.trees.iter().flat_map(|tree| {
+        let trees = self.trees();
+        let all = trees.iter().flat_map(|tree| {
             let version_store = version_store(tree, kept);
             let files = version_store
                 .versions()
@@ -76,7 +77,7 @@ impl Directories {
     /// The version cannot be read, or its path cannot be written.
     pub fn restore_kept(&self, kept: Kept, id: u64) -> io::Result<u64> {
         let mut restored = 0;
-        for tree in &self.0.trees {
+        for tree in self.trees().iter() {
             let version_store = version_store(tree, kept);
             if let Ok(key) = version_store.key(id) {
                 return tree.restore(version_store, id, &key).map(|()| 1);
@@ -94,7 +95,7 @@ impl Directories {
             let is_dismissed = kept == Kept::Trash && tree.dismiss_emptied(id) && id.is_some();
             version_store(tree, kept).discard(id) + u64::from(is_dismissed)
         };
-        self.0.trees.iter().map(|tree| discard(tree)).sum()
+        self.trees().iter().map(|tree| discard(tree)).sum()
     }
 }
 

@@ -96,7 +96,7 @@ impl Directories {
             began: Instant::now(),
             ended: OnceLock::new(),
         });
-        for tree in &self.0.trees {
+        for tree in self.trees().iter() {
             let mut jobs = tree.wipes.jobs.lock();
             jobs.retain(|it| it.ended.get().is_none_or(|at| at.elapsed() < JOB_RETENTION));
             jobs.push(run.clone());

@@ -257,6 +257,19 @@ impl Config {
         services.chain(app.map(|it| (it, self.run_on))).collect()
     }
 
+    /// The paths among the entries of `[app] dismiss`.
+    pub fn dismissed_paths(&self) -> Vec<PathBuf> {
+        let entries = self.dismiss.iter().map(PathBuf::from);
+        entries.filter(|path| path.is_absolute()).collect()
+    }
+
+    /// Whether the node may replicate paths that the app writes to, and that no setting names. A recovery and a standby site
+    /// take such paths from the backups.
+    pub fn may_adopt_paths(&self) -> bool {
+        let has_one_writer = self.run_on == RunOn::Writer && self.compose.is_none();
+        has_one_writer && (self.mirror || self.node.is_rehearsal()) || self.node.is_standby_site()
+    }
+
     /// Whether the SQLite files in the app's directories are replicated. They need the writer record for themselves.
     pub fn replicates_sqlite_files(&self) -> bool {
         let is_record_taken = self.database.is_per_node() || self.database.server.is_some();

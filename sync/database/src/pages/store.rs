@@ -125,12 +125,9 @@ impl Store {
                 .filter(|_| name == MAIN)
                 .ok_or_else(unknown);
         };
-        let mut path = self
-            .config
-            .directories
-            .get(directory)
-            .ok_or_else(unknown)?
-            .clone();
+        let configured = self.config.directories.get(directory).cloned();
+        let adopted = || self.config.adopted_directory?(directory);
+        let mut path = configured.or_else(adopted).ok_or_else(unknown)?;
         for component in Path::new(relative).components() {
             path.push(component);
             if !matches!(component, Component::Normal(_)) || path.is_symlink() {

@@ -251,7 +251,7 @@ async fn the_trash_gives_way_to_a_file_that_then_fits() {
     for version in 0..4 {
         cluster.upload(0, "file", vec![version; 1000]).await;
     }
-    let tree = cluster.node(1).0.trees[0].clone();
+    let tree = cluster.node(1).trees()[0].clone();
     let files: Vec<_> = (tree.trash.versions().iter())
         .map(|(id, _)| tree.trash.file(*id))
         .collect();

@@ -2,6 +2,7 @@
 
 mod acls;
 mod additions;
+mod adoptions;
 mod chunks;
 mod losses;
 mod open_files;
@@ -103,6 +104,7 @@ impl Cluster {
         let mut config = Config::new(paths, self.home.path().join(format!("{node}/state")));
         config.ignore = vec!["*.tmp".to_owned(), "cache/".to_owned()];
         config.trash_max = 4 << 20;
+        config.host_root = self.home.path().join(node.to_string());
         (self.configure)(&mut config);
         let started = Instant::now();
         let directories = loop {
@@ -128,7 +130,7 @@ impl Cluster {
         task.abort();
         let _ = task.await;
         directories.set_members(BTreeMap::new());
-        directories.0.trees[0].watcher.touch(b"wake", false);
+        directories.trees()[0].watcher.touch(b"wake", false);
         self.announce();
     }
 

@@ -44,7 +44,7 @@ async fn acknowledge(cluster: &Cluster, node: usize, write: impl FnOnce() -> io:
 
 /// The bytes that a node has written to incoming files and to snapshots.
 fn staged(cluster: &Cluster, node: usize) -> u64 {
-    cluster.node(node).0.trees[0].staged_bytes.load(Relaxed)
+    cluster.node(node).trees()[0].staged_bytes.load(Relaxed)
 }
 
 #[tokio::test]
@@ -79,7 +79,7 @@ async fn a_part_of_a_tail_that_a_crash_has_left_does_not_replace_the_whole_file(
     cluster.upload(0, "log", "one ").await;
     cluster.stop(1).await;
     cluster.upload(0, "log", "one two").await;
-    let source = cluster.node(0).0.trees[0].clone();
+    let source = cluster.node(0).trees()[0].clone();
     let whole = source.index().get(b"log").unwrap().unwrap().entry;
 
     let state = cluster.home.path().join("1/state/uploads");
@@ -176,7 +176,7 @@ async fn a_file_that_changes_faster_than_it_is_sent_arrives() {
 #[tokio::test]
 async fn a_closed_file_that_is_opened_again_before_it_is_sent_arrives() {
     let cluster = Cluster::start(2).await;
-    let [source, follower] = [0, 1].map(|node| cluster.node(node).0.trees[0].clone());
+    let [source, follower] = [0, 1].map(|node| cluster.node(node).trees()[0].clone());
     // The follower's session waits for this claim, as it would for a slow transfer.
     (follower.fetching)
         .send_modify(|claims| drop(claims.insert(b"note".to_vec(), "other".to_owned())));
@@ -310,7 +310,7 @@ async fn a_write_to_a_displaced_file_is_kept_while_another_process_writes_at_its
 #[tokio::test]
 async fn a_write_waits_for_a_slow_scan_of_a_directory_without_watches() {
     let cluster = Cluster::start(2).await;
-    let tree = cluster.node(0).0.trees[0].clone();
+    let tree = cluster.node(0).trees()[0].clone();
     tree.watcher.clear();
     tree.is_unwatched.store(true, Relaxed);
     let (locked, is_locked) = std::sync::mpsc::channel();
@@ -329,7 +329,7 @@ async fn a_write_waits_for_a_slow_scan_of_a_directory_without_watches() {
 #[tokio::test]
 async fn an_offer_has_the_files_that_have_moved_from_its_positions_to_later_ones() {
     let cluster = Cluster::start(1).await;
-    let tree = cluster.node(0).0.trees[0].clone();
+    let tree = cluster.node(0).trees()[0].clone();
     let publish = |key: &[u8]| {
         let entry = Entry {
             content: Content::of(&blake3::Hasher::new()),

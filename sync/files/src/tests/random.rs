@@ -45,7 +45,8 @@ async fn run(random: &mut StdRng) {
                 let (directories, sent) = (cluster.node(node), Instant::now());
                 {
                     // Keeps peers' versions out, so that it is known what the operation has replaced.
-                    let _index = directories.0.trees[0].index();
+                    let trees = directories.trees();
+                    let _index = trees[0].index();
                     let before = versions(&cluster, node);
                     let _ = operate(&cluster.root(node), &format!("version {step}"), random);
                     let after = versions(&cluster, node);

@@ -53,7 +53,7 @@ async fn an_open_file_waits_until_it_is_closed() {
     let cluster = Cluster::start(2).await;
     let mut file = File::create(cluster.root(0).join("growing")).unwrap();
     file.write_all(b"half").unwrap();
-    cluster.node(0).0.trees[0].settle().await;
+    cluster.node(0).trees()[0].settle().await;
     // The request begins too late to have written it.
     tokio::time::sleep(3 * crate::hold::START_ERROR).await;
     cluster.upload(0, "other", "other").await;
@@ -97,7 +97,7 @@ async fn the_loser_of_a_conflict_is_kept_and_can_be_restored() {
     cluster.upload(0, "page", "first").await;
     cluster.isolate(&[0]);
     let is_cut = || {
-        let progress = cluster.node(0).0.trees[0]
+        let progress = cluster.node(0).trees()[0]
             .progress
             .borrow()
             .followers
@@ -313,7 +313,7 @@ async fn a_peers_path_stays_inside_the_directory() {
     cluster
         .request(0, |root| symlink(&outside, root.join("link")))
         .await;
-    let tree = cluster.node(0).0.trees[0].clone();
+    let tree = cluster.node(0).trees()[0].clone();
     let entry = Entry {
         content: Content::Directory,
         stamp: tree.stamp(now()),
@@ -351,7 +351,7 @@ async fn files_belong_to_the_directorys_owner_unless_they_have_their_own() {
 #[tokio::test]
 async fn repair_replaces_a_file_that_changed_without_a_write() {
     let cluster = filled(3).await;
-    let (node, tree) = (cluster.node(0), cluster.node(0).0.trees[0].clone());
+    let (node, tree) = (cluster.node(0), cluster.node(0).trees()[0].clone());
     {
         // Corruption leaves neither an event nor a new time.
         let mut index = tree.index();
@@ -462,7 +462,7 @@ async fn a_read_only_directory_is_writable_only_while_a_file_arrives() {
     };
     assert_eq!(cluster.request(0, unpack).await, Outcome::Replicated);
     assert!(cluster.is_equal());
-    let tree = cluster.node(1).0.trees[0].clone();
+    let tree = cluster.node(1).trees()[0].clone();
     let mode = || {
         fs::metadata(cluster.root(1).join("unpacked"))
             .unwrap()
@@ -480,7 +480,7 @@ async fn a_read_only_directory_is_writable_only_while_a_file_arrives() {
 async fn a_slow_node_delays_no_response_and_lags_until_it_has_the_files() {
     let cluster = Cluster::start_with(3, |config| config.lag_max = Duration::from_millis(50)).await;
     // The node's sessions wait for this claim, as they would for a slow transfer.
-    let slow = cluster.node(2).0.trees[0].clone();
+    let slow = cluster.node(2).trees()[0].clone();
     slow.fetching
         .send_modify(|claims| drop(claims.insert(b"video".to_vec(), "other".to_owned())));
     for name in ["video", "photo"] {
@@ -497,7 +497,7 @@ async fn a_slow_node_delays_no_response_and_lags_until_it_has_the_files() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_loses_packets_is_not_awaited_once_another_has_the_file() {
     let cluster = Cluster::start_with(3, |config| config.lag_max = 10 * TIMEOUT).await;
-    let lossy = cluster.node(2).0.trees[0].clone();
+    let lossy = cluster.node(2).trees()[0].clone();
     lossy
         .fetching
         .send_modify(|claims| drop(claims.insert(b"video".to_vec(), "other".to_owned())));
@@ -521,7 +521,7 @@ async fn a_new_writer_does_without_a_lossy_node_only_if_all_others_have_responde
     );
     // Nobody can fetch this file, so the former writer never confirms that its successor has everything.
     for node in [1, 2] {
-        (cluster.node(node).0.trees[0].fetching)
+        (cluster.node(node).trees()[0].fetching)
             .send_modify(|claims| drop(claims.insert(b"video".to_vec(), "other".to_owned())));
     }
     write(&cluster.root(0).join("video"), "video").unwrap();
@@ -541,14 +541,14 @@ async fn a_new_writer_does_without_a_lossy_node_only_if_all_others_have_responde
     timeout(TIMEOUT / 3, successor.take_over()).await.unwrap();
     assert_eq!(cluster.read(1, "photo").as_deref(), Some("photo"));
     assert_eq!(cluster.read(1, "video"), None);
-    (successor.0.trees[0].fetching).send_modify(|claims| claims.clear());
+    (successor.trees()[0].fetching).send_modify(|claims| claims.clear());
     until("the rest arrives", || cluster.read(1, "video").is_some()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_from_a_slow_node_does_not_hold_up_the_same_file_from_a_quick_one() {
     let cluster = Cluster::start_with(2, |_| {}).await;
-    let tree = cluster.node(1).0.trees[0].clone();
+    let tree = cluster.node(1).trees()[0].clone();
     tree.fetching
         .send_modify(|claims| drop(claims.insert(b"video".to_vec(), "slow".to_owned())));
     tree.progress.send_modify(|progress| {
@@ -568,7 +568,7 @@ async fn a_stalled_transfer_from_a_former_writer_does_not_hold_up_its_successor(
     (former.is_live, former.is_in_sync) = (false, false);
     members.insert("former".to_owned(), former);
     standby.set_members(members);
-    (standby.0.trees[0].fetching)
+    (standby.trees()[0].fetching)
         .send_modify(|claims| drop(claims.insert(b"video".to_vec(), "former".to_owned())));
     let outcome = timeout(TIMEOUT / 3, cluster.upload(0, "video", "video")).await;
     assert_eq!(outcome, Ok(Outcome::Replicated));

@@ -158,7 +158,7 @@ async fn a_write_to_a_file_that_a_peers_version_has_displaced_wins() {
     cluster.upload(0, "note", "first").await;
     let mut file = open(&cluster.root(1).join("note"));
     cluster.upload(0, "note", "second").await;
-    cluster.node(1).0.trees[0].release_displaced();
+    cluster.node(1).trees()[0].release_displaced();
     let outcome = cluster.request(1, move |_| file.write_all(b" and last"));
     assert_eq!(outcome.await, Outcome::Replicated);
     assert!(cluster.is_equal());

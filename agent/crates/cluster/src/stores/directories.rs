@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use basic_agent_config::Config;
 use basic_agent_types::candidacy::{ConditionKind, NodeCondition};
-use basic_directories::{Connect, Directories, Member, SqliteAccess, Stream};
+use basic_directories::{AdoptedPath, Connect, Directories, Member, SqliteAccess, Stream};
 use basic_membership::AnnouncedState;
 use basic_writer::Quorum;
 use basic_writer::Voter;
@@ -29,10 +29,10 @@ const IDLE_LAG_MAX: Duration = Duration::from_millis(500);
 /// ... and if they do. The database then takes a lagging node out of rotation.
 const SERVING_LAG_MAX: Duration = Duration::from_secs(3);
 
-/// The settings; `None` on a node without directories.
+/// The settings; `None` on a node that has no directories, and can adopt none.
 pub fn settings(settings: &Config) -> Option<basic_directories::Config> {
     let directories = &settings.directories;
-    if directories.paths.is_empty() || settings.node.is_witness() {
+    if directories.paths.is_empty() && !settings.may_adopt_paths() || settings.node.is_witness() {
         return None;
     }
     let mut own = basic_directories::Config::new(directories.paths.clone(), state_dir(settings));
@@ -49,7 +49,21 @@ pub fn settings(settings: &Config) -> Option<basic_directories::Config> {
     own.database = settings.database.sqlite_file().map(Into::into);
     // No rollback changes the web server's files, which would then name missing or expired certificates.
     own.is_never_rolled_back = certificates::is_store;
+    // The temporary agent of a recovery is labelled as a rehearsal, but is no service. Neither it nor a standby site restores
+    // a backup that an API client has sent.
+    let is_recovery = settings.node.is_rehearsal() && !basic_os::systemd::is_service();
+    own.adopts_from_backups = is_recovery || settings.node.is_standby_site();
+    own.dismissed = settings.dismissed_paths();
     Some(own)
+}
+
+/// The paths that this node replicates although no setting names them. Blocks.
+///
+/// # Errors
+/// The data directory cannot be read.
+pub fn adopted_paths(settings: &Config) -> io::Result<Vec<PathBuf>> {
+    let stored = AdoptedPath::stored(&state_dir(settings))?;
+    Ok(stored.iter().map(AdoptedPath::path).collect())
 }
 
 /// Returns the handle and its task. With `voter`, the writer record decides whose copy makes a file durable.

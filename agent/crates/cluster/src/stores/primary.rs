@@ -10,7 +10,7 @@ use basic_balancer::{EndpointId, GateFuture, WriteGate, WritePermit};
 use basic_database::HostReport;
 use basic_database::Membership;
 use basic_database::{Launcher, Primary};
-use basic_directories::Directories;
+use basic_directories::{AdoptedPath, Directories};
 use basic_os::pace;
 use basic_peer::Incoming;
 use basic_writer::Voter;
@@ -65,6 +65,9 @@ fn settings_for(settings: &Config, node: &str) -> Option<basic_database::Config>
     own.serves_only_on_writer = settings.run_on == RunOn::Writer;
     if settings.replicates_sqlite_files() {
         own.directories.clone_from(&settings.directories.paths);
+        if stores::directories::settings(settings).is_some() {
+            own.adopted_directory = Some(|name| Some(AdoptedPath::from_name(name)?.root().into()));
+        }
     }
     Some(own)
 }

@@ -1,0 +1,191 @@
+//! Paths that are adopted while the nodes run.
+
+use super::*;
+use crate::{AdoptedPath, FeedCursor, Source};
+
+fn adopted(path: &str) -> AdoptedPath {
+    AdoptedPath::new(path.as_ref(), false).unwrap()
+}
+
+impl Cluster {
+    /// A path of the node's host.
+    fn at(&self, node: usize, path: &str) -> PathBuf {
+        self.home.path().join(format!("{node}{path}"))
+    }
+
+    fn text(&self, node: usize, path: &str) -> Option<String> {
+        fs::read_to_string(self.at(node, path)).ok()
+    }
+
+    async fn store(&self, node: usize, path: &str, content: &str) -> Outcome {
+        let file = self.at(node, path);
+        self.request(node, |_| write(&file, content)).await
+    }
+
+    /// Node 0 is the source. Returns once its responses wait for all others.
+    async fn adopt(&self, path: &str) {
+        let path = adopted(path);
+        self.node(0).adopt(&path, Source::ThisNode).unwrap();
+        for node in 1..self.size {
+            self.node(node).adopt(&path, Source::Peers).unwrap();
+        }
+        for node in 0..self.size {
+            let node = self.node(node);
+            timeout(TIMEOUT, node.fetch_adopted()).await.unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_name_spells_one_plain_path() {
+    for (path, is_mount_point, name, root) in [
+        ("/data/scans", false, ":data:scans", "/data"),
+        ("/data", false, ":data", "/"),
+        ("/data", true, ":data:", "/data"),
+        (
+            "/srv/图片/a b.json",
+            false,
+            ":srv:图片:a b.json",
+            "/srv/图片",
+        ),
+    ] {
+        let adopted = AdoptedPath::new(path.as_ref(), is_mount_point).unwrap();
+        assert_eq!((&*adopted.name(), adopted.root()), (name, root.as_ref()));
+        assert_eq!(adopted.path(), Path::new(path));
+        assert_eq!(AdoptedPath::from_name(name), Some(adopted));
+    }
+    let long = ":a".repeat(128);
+    for name in [
+        "uploads", "a:b", ":", "::", ":a::b", ":a:..", ":..:a", ":a:.", ":.:a", ":a/b", &long,
+    ] {
+        assert_eq!(AdoptedPath::from_name(name), None, "{name}");
+    }
+    assert_eq!(AdoptedPath::new("/a:b".as_ref(), false), None);
+    assert_eq!(AdoptedPath::new("a/b".as_ref(), false), None);
+}
+
+#[tokio::test]
+async fn the_sources_files_replace_an_outdated_copy_and_their_neighbours_stay_local() {
+    let mut cluster = Cluster::start(3).await;
+    write(&cluster.at(0, "/srv/scans/1"), "paid").unwrap();
+    write(&cluster.at(1, "/srv/scans/1"), "draft").unwrap();
+    write(&cluster.at(1, "/srv/scans/deleted"), "").unwrap();
+    write(&cluster.at(0, "/srv/shop.py"), "code").unwrap();
+    write(&cluster.at(0, "/srv/state.json"), "1").unwrap();
+    cluster.adopt("/srv/scans").await;
+    cluster.adopt("/srv/state.json").await;
+
+    // `[app] ignore` has this name, and does not apply.
+    for (path, content) in [("/srv/scans/new/2.tmp", "2"), ("/srv/state.json", "2")] {
+        assert_eq!(cluster.store(0, path, content).await, Outcome::Replicated);
+        for node in [1, 2] {
+            assert_eq!(cluster.text(node, path).as_deref(), Some(content));
+        }
+    }
+    for node in 0..3 {
+        assert_eq!(cluster.text(node, "/srv/scans/1").unwrap(), "paid");
+        assert_eq!(cluster.text(node, "/srv/scans/deleted"), None);
+        assert_eq!(cluster.text(node, "/srv/shop.py").is_some(), node == 0);
+    }
+
+    cluster.stop(1).await;
+    cluster.store(0, "/srv/scans/3", "3").await;
+    cluster.launch(1).await;
+    assert_eq!(cluster.text(1, "/srv/scans/3").unwrap(), "3");
+
+    let top = cluster.at(0, "/srv/scans");
+    cluster.request(0, |_| fs::remove_dir_all(top)).await;
+    until("the directory is gone", || {
+        !cluster.at(2, "/srv/scans").exists()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn no_response_fails_or_waits_for_nodes_that_have_not_adopted_the_path() {
+    let cluster = Cluster::start(2).await;
+    write(&cluster.at(0, "/data/1"), "1").unwrap();
+    let source = cluster.node(0);
+    source.adopt(&adopted("/data"), Source::ThisNode).unwrap();
+    until("it is settled", || source.trees()[1].addition.is_settled()).await;
+    assert_eq!(cluster.store(0, "/data/2", "2").await, Outcome::Pending);
+    assert!(!source.is_behind() && !source.lacks_files());
+    assert!(source.status()[1].problems.is_empty());
+    cluster.adopt("/data").await;
+    assert_eq!(cluster.text(1, "/data/2").unwrap(), "2");
+    assert_eq!(cluster.store(0, "/data/3", "3").await, Outcome::Replicated);
+}
+
+#[tokio::test]
+async fn only_a_writer_keeps_its_own_copy_if_the_source_is_lost() {
+    let cluster = Cluster::start(2).await;
+    write(&cluster.at(1, "/data/1"), "mirrored").unwrap();
+    let node = cluster.node(1);
+    node.adopt(&adopted("/data"), Source::Peers).unwrap();
+    until("it waits", || node.trees()[1].addition.is_waiting()).await;
+    node.set_writer(true);
+    timeout(TIMEOUT, node.take_over()).await.unwrap();
+    assert!(node.trees()[1].addition.is_settled());
+    assert_eq!(cluster.text(1, "/data/1").unwrap(), "mirrored");
+}
+
+#[tokio::test]
+async fn a_released_or_dismissed_path_keeps_its_files_and_stays_local() {
+    let cluster = Cluster::start(2).await;
+    write(&cluster.at(0, "/data/1"), "1").unwrap();
+    cluster.adopt("/data").await;
+    let source = cluster.node(0);
+    assert!(source.adopt(&adopted("/data/1"), Source::ThisNode).is_err());
+    source.set_dismissed(vec!["/data/thumbnails".into()]);
+    let outcome = cluster.store(0, "/data/thumbnails/1", "").await;
+    assert_eq!(outcome, Outcome::Replicated);
+    assert!(!cluster.at(1, "/data/thumbnails").exists());
+
+    for node in [0, 1] {
+        cluster.node(node).release(&adopted("/data")).unwrap();
+        let state = cluster.at(node, "/state");
+        assert_eq!(AdoptedPath::stored(&state).unwrap(), []);
+    }
+    assert_eq!(cluster.store(0, "/data/2", "2").await, Outcome::Replicated);
+    assert_eq!(cluster.upload(0, "a", "a").await, Outcome::Replicated);
+    assert_eq!(cluster.text(1, "/data/1").unwrap(), "1");
+    assert_eq!(cluster.text(1, "/data/2"), None);
+    cluster.adopt("/data").await;
+    assert_eq!(cluster.text(1, "/data/2").unwrap(), "2");
+}
+
+#[tokio::test]
+async fn only_a_recovery_lets_a_backup_choose_paths() {
+    let cluster = Cluster::start(1).await;
+    write(&cluster.at(0, "/data/scans/1"), "1").unwrap();
+    // The directory has the mode of the one above it. Only root can give it another owner.
+    let other = rustix::process::geteuid().is_root().then_some(4321);
+    std::os::unix::fs::chown(cluster.at(0, "/data/scans"), other, other).unwrap();
+    cluster.adopt("/data/scans").await;
+    let owner = |cluster: &Cluster| Some(cluster.at(0, "/data/scans").metadata().ok()?.uid());
+    let running = Cluster::start(1).await;
+    let recovered = Cluster::start_with(1, |config| config.adopts_from_backups = true).await;
+    for (target, expected) in [(running, None), (recovered, Some("1"))] {
+        fs::create_dir(target.at(0, "/data")).unwrap();
+        let archive = cluster.node(0).archive().unwrap();
+        let node = target.node(0);
+        let restoring = tokio::task::spawn_blocking(move || node.restore(archive, true));
+        let restored = restoring.await.unwrap().unwrap();
+        assert_eq!(restored.failed == 0, expected.is_some());
+        assert_eq!(target.text(0, "/data/scans/1").as_deref(), expected);
+        assert_eq!(owner(&target), expected.and(owner(&cluster)));
+    }
+
+    let mut cursor = FeedCursor::default();
+    let mut stream = || {
+        let mut bytes = Vec::new();
+        let node = cluster.node(0);
+        node.write_versions(&mut cursor, &mut bytes, |_, _| Ok(()))
+            .unwrap();
+        String::from_utf8_lossy(&bytes).contains(":data:scans")
+    };
+    assert!(stream() && !stream());
+    cluster.node(0).release(&adopted("/data/scans")).unwrap();
+    assert!(stream(), "the continuous backup must forget the path");
+    assert!(!stream());
+}
