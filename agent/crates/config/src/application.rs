@@ -158,7 +158,17 @@ impl Setting for Zone {
     }
 }
 
-/// Paths by name. In a list, a path's name is its last component.
+/// The name of a directory in a list: its last component, or its whole path with hyphens if another has that name.
+pub fn directory_name(path: &str, is_taken: impl Fn(&str) -> bool) -> Option<String> {
+    let last = Path::new(path).file_name()?.to_str()?;
+    Some(if is_taken(last) {
+        path.trim_matches('/').replace('/', "-")
+    } else {
+        last.to_owned()
+    })
+}
+
+/// Paths by name. In a list, each has its [`directory_name`].
 #[derive(Clone, PartialEq, PartialOrd)]
 pub(crate) struct Directories(pub(crate) BTreeMap<String, PathBuf>);
 
@@ -173,9 +183,12 @@ impl Directories {
                 expected,
             };
             let path = PathBuf::from_text(text)?;
-            let name = name.or_else(|| Path::new(text).file_name()?.to_str());
+            let is_taken = |name: &str| directories.contains_key(name);
             let name = name
-                .filter(|name| !matches!(*name, "" | "." | "..") && !name.contains(['/', '\0']));
+                .map(str::to_owned)
+                .or_else(|| directory_name(text, is_taken));
+            let name = name
+                .filter(|name| !matches!(&**name, "" | "." | "..") && !name.contains(['/', '\0']));
             let name =
                 name.ok_or_else(|| refuse("a directory with a name; write { NAME = \"PATH\" }"))?;
             let absolute = |path: &Path| std::path::absolute(path).unwrap_or_default();
@@ -185,7 +198,7 @@ impl Directories {
             };
             if directories.values().any(overlaps) {
                 return Err(refuse("outside the other directories"));
-            } else if directories.insert(name.to_owned(), path).is_some() {
+            } else if directories.insert(name, path).is_some() {
                 return Err(refuse(
                     "the only directory with its name; write { NAME = \"PATH\" }",
                 ));

@@ -85,7 +85,7 @@ mod tests;
 pub use access::{AccessConfig, Auth, HostName};
 pub use address::{AppUrl, HealthPath, HostPort, HttpUrl};
 pub use alerts::{AlertRule, AlertsConfig, PrivateUrl, TracesConfig};
-pub use application::{JobSettings, RunOn, Schedule, Zone};
+pub use application::{JobSettings, RunOn, Schedule, Zone, directory_name};
 pub use autopilot::{BackupConfig, LaunchConfig, ScalingConfig};
 pub use backup_key::{read_backup_key, read_backup_secret};
 pub use buffers::BufferConfig;

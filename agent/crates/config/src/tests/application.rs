@@ -74,7 +74,7 @@ fn settings_that_cannot_work_are_refused_with_the_reason() {
             "outside the other",
         ),
         (
-            "[app]\ndirectories = [\"/a/x\", \"/b/x\"]",
+            "[app]\ndirectories = [\"/a/x\", \"/c/b-x\", \"/b/x\"]",
             "only directory with its name",
         ),
         ("[jobs.a]\nschedule = \"@daily\"", "every job needs"),

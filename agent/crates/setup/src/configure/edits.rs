@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use basic_agent_config::by_name;
+use basic_agent_config::{by_name, directory_name};
 use basic_os::host::names::file_name;
 use serde::{Deserialize, Serialize};
 use toml_edit::{DocumentMut, InlineTable, Item, Table, TableLike, Value};
@@ -226,7 +226,14 @@ fn directory_edits(
 ) -> Result<Vec<Edit>, String> {
     let key = |name: &str| Key::from(["app", "directories", name].map(str::to_owned));
     let present = directories(settings);
-    let wanted = directories_in(value);
+    let mut wanted = directories_in(value);
+    if operation == Operation::Add {
+        let unnamed = wanted.extract_if(.., |name, path| file_name(path.as_ref()) == name);
+        for (last, path) in Vec::from_iter(unnamed) {
+            let is_taken = |name: &str| present.get(name).is_some_and(|other| *other != path);
+            wanted.insert(directory_name(&path, is_taken).unwrap_or(last), path);
+        }
+    }
     let mut edits = Vec::new();
     for (name, path) in &wanted {
         let own = present.get(name);
@@ -430,11 +437,14 @@ fn directories_in(value: &Value) -> BTreeMap<String, String> {
         .into_iter()
         .flatten()
         .filter_map(|it| it.as_str());
-    let listed = listed.map(|path| (file_name(path.as_ref()), path));
     let named = value.as_inline_table().into_iter().flatten();
-    let all = listed.chain(named.filter_map(|(name, path)| Some((name, path.as_str()?))));
-    all.map(|(name, path)| (name.to_owned(), path.to_owned()))
-        .collect()
+    let named = named.filter_map(|(name, path)| Some((name.to_owned(), path.as_str()?.to_owned())));
+    let mut all = BTreeMap::from_iter(named);
+    for path in listed {
+        let name = directory_name(path, |name| all.contains_key(name));
+        all.insert(name.unwrap_or_default(), path.to_owned());
+    }
+    all
 }
 
 fn is_directories(key: &[String]) -> bool {
@@ -481,7 +491,18 @@ mod tests {
             after(Operation::Copy, "app.directories", SECOND).unwrap(),
             SECOND
         );
-        assert!(after(Operation::Add, "app.directories=/other/uploads", FIRST).is_err());
+        let namesake = after(Operation::Add, "app.directories=/other/uploads", FIRST).unwrap();
+        assert!(
+            namesake.contains(r#"other-uploads = "/other/uploads", uploads = "/srv/a/uploads""#)
+        );
+        assert!(
+            after(
+                Operation::Add,
+                "app.directories=uploads=/other/files",
+                FIRST
+            )
+            .is_err()
+        );
         assert!(after(Operation::Add, "app.directories=relative", FIRST).is_err());
     }
 
