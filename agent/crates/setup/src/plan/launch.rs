@@ -19,6 +19,8 @@ pub(crate) use crate::systemd::units::unit_of;
 
 /// The name of `[app] environment_file` in the data directory.
 pub(crate) const ENVIRONMENT_FILE: &str = "app.env";
+/// The numbers that systemd gives to a unit with `DynamicUser=`. Such an account exists only while its unit runs.
+const DYNAMIC_USERS: std::ops::RangeInclusive<u32> = 61_184..=65_519;
 /// The umask of the packaged unit.
 const SERVICE_UMASK: &str = "0027";
 /// Programs that start an app again when it is stopped.
@@ -95,7 +97,9 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
         plan.in_unit = Some(main.clone());
         share_environment(plan, &unit)?;
         // The user is set for the jobs, which would otherwise run as root.
-        if let Some(account) = &observed.account {
+        if let Some(account) = &observed.account
+            && !DYNAMIC_USERS.contains(&account.user)
+        {
             plan.set("app", "user", &account.name);
         }
         return Ok(());
