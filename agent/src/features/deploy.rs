@@ -5,6 +5,7 @@ use std::sync::Arc;
 use basic_agent_api::Features;
 use basic_agent_app::error_rate::ErrorRate;
 use basic_agent_cluster::tasks::Tasks;
+use basic_agent_mirror::node::Mirror;
 use basic_agent_release::fingerprint::{self, Fingerprints};
 use basic_agent_release::proof::Proofs;
 use basic_agent_site::watch::SiteWatch;
@@ -14,6 +15,7 @@ use super::Context;
 pub(super) fn start(
     context: &Context<'_>,
     (site, proofs): (Arc<SiteWatch>, Arc<Proofs>),
+    mirror: Option<Arc<Mirror>>,
     tasks: &mut Tasks,
     features: &mut Features,
 ) {
@@ -44,6 +46,7 @@ pub(super) fn start(
         site,
         conditions: core.conditions.clone(),
         files: context.files.clone(),
+        mirror,
     });
     tasks.spawn(
         "result of the last test",

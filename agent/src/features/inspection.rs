@@ -3,12 +3,14 @@
 use basic_agent_api::{self as api, Features};
 use basic_agent_cluster::settings::choices;
 use basic_agent_cluster::tasks::Tasks;
+use basic_agent_mirror::Hosts;
 use basic_agent_mirror::coverage::periodic::Inspections;
 
 use super::Context;
 
 pub(super) fn start(
     context: &Context<'_>,
+    hosts: Option<&Hosts>,
     tasks: &mut Tasks,
     features: &mut Features,
 ) -> std::sync::Arc<Inspections> {
@@ -23,7 +25,8 @@ pub(super) fn start(
     );
     if !context.settings.node.is_witness() && !context.settings.node.is_dormant() {
         choices::serve(&context.core.rpc, settings);
-        tasks.spawn("app inspection", inspections.clone().run());
+        let mirror = hosts.map(|hosts| hosts.mirror.clone());
+        tasks.spawn("app inspection", inspections.clone().run(mirror));
         let (records, cluster) = (context.core.records.clone(), context.core.cluster.clone());
         tasks.spawn(
             "unreplicated state",

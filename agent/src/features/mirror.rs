@@ -26,6 +26,7 @@ pub(super) fn start(
         writer: context.roles.writer.clone(),
         conditions: context.core.conditions.clone(),
         deployments: context.deployments.clone(),
+        directories: context.directories.cloned(),
     };
     let compose = context.settings.compose.as_ref();
     let runs_on_host = compose.is_none_or(|compose| compose.app.is_none());

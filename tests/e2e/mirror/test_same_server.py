@@ -10,7 +10,7 @@ import pytest
 from harness.steps.systemd import set_up, wait_writer
 from harness.support import holds, parallel, wait
 from harness.together.polling import until
-from mirror import team
+from mirror import scribe, team
 from mirror.servers import (
     STORAGE,
     STORE,
@@ -129,14 +129,14 @@ def test_the_successor_is_the_same_server_and_its_own_host(hosts, seed):
     for host in others:
         set_up(host, setup(host, token=token))
         assert "keys and rights: deploy, leaving, " in host.sh("cat /run/said")
-    wait_settled([first, *others], "state-not-replicated")
+    wait_settled([first, *others])
 
     act([first, twin], team.SINCE + team.random_changes(f"{seed} since", 30))
     for host in others:
         wait(assert_same, host, twin)
         state = host.sh("systemctl show -P ActiveState -P UnitFileState queue")
         assert state.split() == ["inactive", "disabled"]
-    wait_settled([first, *others], "state-not-replicated")
+    wait_settled([first, *others])
     idle = snapshot(first)
     holds(lambda: snapshot(first) == idle, 12)
     earlier = cron_runs(first)
@@ -161,7 +161,7 @@ def test_the_successor_is_the_same_server_and_its_own_host(hosts, seed):
 
     # The lost host returns. A change of an account there stays until an operator decides.
     first.boot()
-    wait_settled([first, *others], "state-not-replicated")
+    wait_settled([first, *others])
     first.sh("usermod --shell /bin/false deploy")
     wait(lambda: "the account deploy" in findings(writer, "mirror-diverged"))
     writer.sh("basic-agent mirror --yes")
@@ -172,7 +172,7 @@ def test_the_successor_is_the_same_server_and_its_own_host(hosts, seed):
     wait(standby.sh, "grep v2 /srv/shop/current/VERSION")
     writer.sh("userdel editor; echo paid >/data/invoice; install -d -o shop /srv/shop/scans")
     get(writer, ":8080/scan")
-    wait(lambda: "/srv/shop/scans" in findings(writer, "state-not-replicated"))
+    wait(lambda: "/srv/shop/scans" in scribe.adopted(writer))
     wait(standby.sh, "test -e /data/invoice; ! id editor")
     assert "/srv/shop/scans stays as it is" in writer.sh(
         "echo unsent >/data/receipt; basic-agent mirror --rollback --yes"

@@ -99,7 +99,9 @@ async fn require_writer(
     client: &Client,
     output: &mut Output,
 ) -> Result<(), CliError> {
-    let has_files = settings.database.replicates_pages() || !settings.directories.paths.is_empty();
+    let has_files = settings.database.replicates_pages()
+        || !settings.directories.paths.is_empty()
+        || settings.may_adopt_paths();
     if !(settings.replicates_sqlite_files() && has_files) {
         return Ok(());
     }

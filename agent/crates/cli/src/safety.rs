@@ -90,6 +90,17 @@ fn redundancy(safety: &Safety) -> (Option<Colour>, String) {
             Some(Colour::Doubtful),
             format!("{hosts} may fail without losing a commit, but failover may need an operator"),
         ),
+        Redundancy::Asynchronous if let [first, others @ ..] = &safety.unreplicated[..] => {
+            let more = match others.len() {
+                0 => String::new(),
+                count => format!(" and in {}", counted(count, "other place")),
+            };
+            let text = format!(
+                "{hosts} may fail, but that can lose the data in {}{more}",
+                shown(first)
+            );
+            (Some(Colour::Doubtful), text)
+        }
         Redundancy::Asynchronous => (
             None,
             format!("{hosts} may fail, but the latest writes can be lost"),

@@ -90,7 +90,7 @@ impl Blueprint {
                 .map(PathBuf::from)
                 .filter(|path| path.exists())
                 .collect(),
-            excluded: snapshot::protected(settings)
+            excluded: snapshot::protected(settings)?
                 .into_iter()
                 .chain(OWN_SERVER_SETTINGS.map(PathBuf::from))
                 .collect(),

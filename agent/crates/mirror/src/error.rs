@@ -96,6 +96,8 @@ pub enum Error {
     UnknownSnapshot,
     #[error("{node} lacks the writer's last snapshot: {cause}")]
     Behind { node: String, cause: String },
+    #[error("{process}, which cron or a timer has started, still uses {}, and would lose its further commits", database.display())]
+    CommandWrites { process: String, database: PathBuf },
     /// One of the above, from the helper's process.
     #[error("{0}")]
     Helper(String),

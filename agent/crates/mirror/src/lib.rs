@@ -4,7 +4,7 @@
 //! What belongs to the app, for both the set-up's plan and the running agent:
 //! - `inspect`: its processes, units, crontab lines and containers.
 //! - `inventory`: gives each place of its files a class.
-//! - `coverage`: which of that state no setting covers.
+//! - `coverage`: which of that state no setting covers, and which written paths the cluster adopts.
 //! - `programs`: the programs that the agent runs for it, and the files that they name.
 //! - `update`: when a deployment has last changed its files.
 //!
@@ -66,6 +66,8 @@ pub struct Parts {
     pub writer: Writer,
     pub conditions: Conditions,
     pub deployments: Arc<dyn Deployments>,
+    /// They take the paths that the app writes to.
+    pub directories: Option<basic_directories::Directories>,
 }
 
 impl Parts {
@@ -129,6 +131,7 @@ pub struct Hosts {
 impl Hosts {
     /// Sends `node` what is outstanding. Returns what its host still lacks or has otherwise than the writer's, as clauses.
     pub async fn prepare(&self, node: &str) -> Result<Vec<String>, Error> {
+        self.mirror.await_commands().await?;
         let is_sent = self.mirror.flush(Some(node)).await?;
         let mut clauses = match &self.comparison {
             Some(comparison) => comparison.shortcomings(node).await,

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
+use basic_agent_cluster::stores::directories::adopted_paths;
 use basic_agent_config::{Config, ProcessOverrides, ServiceLaunch};
 use basic_agent_site::renewal::assignments;
 use basic_os::host::listing::{entries, matching};
 use basic_os::host::names;
 
-use crate::error::{Result, run};
+use crate::error::{Result, about, run};
+use crate::snapshot::database_files;
 
 pub(crate) const UNIT_DIRECTORY: &str = "/etc/systemd/system";
 const PROPERTIES: &str = "WorkingDirectory,ExecStart,ExecStartPre,EnvironmentFiles,User,Group";
@@ -101,7 +103,7 @@ impl Programs {
             .flat_map(|pattern| matching(pattern.as_ref()));
         // An agent without root runs no unit, and may not read those files.
         for file in files.filter(|file| self.app.unit.is_some() && file.is_file()) {
-            let bytes = std::fs::read(&file).map_err(crate::error::about(&file))?;
+            let bytes = std::fs::read(&file).map_err(about(&file))?;
             for (key, name) in assignments(&String::from_utf8_lossy(&bytes)) {
                 match key {
                     "user" | "listen.owner" | "uid" => users.insert(name),
@@ -241,9 +243,12 @@ impl Program {
 }
 
 /// The places that other parts of the agent replicate, or that are the agent's own or a store's.
-pub(crate) fn managed_paths(settings: &Config) -> BTreeSet<PathBuf> {
+pub(crate) fn managed_paths(settings: &Config) -> Result<BTreeSet<PathBuf>> {
     let mut paths = BTreeSet::from_iter(settings.directories.paths.values().cloned());
     paths.insert(settings.node.data_dir.clone());
+    for path in adopted_paths(settings).map_err(about(&settings.node.data_dir))? {
+        paths.extend(database_files(&path));
+    }
     paths.extend(
         settings
             .database_servers()
@@ -271,11 +276,7 @@ pub(crate) fn managed_paths(settings: &Config) -> BTreeSet<PathBuf> {
             .cloned(),
     );
     if let Some(file) = settings.database.sqlite_file() {
-        let name = names::file_name(file);
-        paths.extend(
-            ["", "-wal", "-shm", "-journal"]
-                .map(|suffix| file.with_file_name(format!("{name}{suffix}"))),
-        );
+        paths.extend(database_files(file));
     }
     for file in settings.files.values() {
         let name = names::file_name(&file.path);
@@ -285,7 +286,7 @@ pub(crate) fn managed_paths(settings: &Config) -> BTreeSet<PathBuf> {
                 .map(|suffix| file.path.with_file_name(format!(".{name}.{suffix}"))),
         );
     }
-    paths
+    Ok(paths)
 }
 
 pub(crate) fn is_settings(path: &Path) -> bool {

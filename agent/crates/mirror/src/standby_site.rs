@@ -72,7 +72,7 @@ impl Installer {
                     "installing the other site's code and settings"
                 );
                 // No shared file is delivered before the promotion, and the snapshot leaves out those that will be.
-                let mut protected = snapshot::protected(&settings);
+                let mut protected = snapshot::protected(&settings)?;
                 for file in settings.files.values() {
                     protected.remove(
                         &file
@@ -81,7 +81,7 @@ impl Installer {
                             .unwrap_or_else(|_| file.path.clone()),
                     );
                 }
-                let data = snapshot::data_paths(&settings);
+                let data = snapshot::data_paths(&settings)?;
                 if !snapshot::package_work(&store, index, Wanted::All)?.is_empty() {
                     let protected = protected.clone();
                     // The comparison reports what the host lacks, and the files are of use without it.

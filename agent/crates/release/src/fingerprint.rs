@@ -14,6 +14,7 @@ use basic_agent_cluster::instrumentation::{Encoder, Monitored};
 use basic_agent_cluster::rpc::Rpc;
 use basic_agent_cluster::writer::Writer;
 use basic_agent_config::Loaded;
+use basic_agent_mirror::node::Mirror;
 use basic_agent_types::candidacy::{ConditionKind, NodeCondition};
 use basic_agent_types::finding::{Finding, Kind};
 use basic_membership::Cluster;
@@ -60,6 +61,8 @@ pub struct Parts {
     pub files: Files,
     /// Learns whether this node's code differs.
     pub conditions: Conditions,
+    /// One that copies the whole server reports by itself how a host differs, and knows which changes are on their way.
+    pub mirror: Option<Arc<Mirror>>,
 }
 
 /// This node's fingerprint, and the differences that it has found.
@@ -140,8 +143,13 @@ impl Fingerprints {
                     .await;
                 examined = scan;
             }
+            let is_mirrored = self
+                .parts
+                .mirror
+                .as_deref()
+                .is_some_and(Mirror::has_whole_server);
             let is_due =
-                !self.parts.deployments.is_in_progress() && !self.hashes().await.is_empty();
+                !is_mirrored && !deployments.is_in_progress() && !self.hashes().await.is_empty();
             let (found, has_match) = if is_due {
                 self.compare().await
             } else {

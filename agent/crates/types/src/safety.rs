@@ -18,6 +18,9 @@ pub struct Safety {
     pub redundancy: Redundancy,
     /// How many hosts may fail at once, in the sense of `redundancy`.
     pub hosts_may_fail: usize,
+    /// The data that the failure of a host can lose, each as `PLACE on NODE`. `redundancy` is then at best `asynchronous`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreplicated: Vec<String>,
     /// The state of the scheduled backups.
     pub backups: BackupState,
     /// When the newest scheduled backup began.

@@ -130,7 +130,7 @@ impl<'a> Cluster<'a> {
             files
                 .write_archive(BufWriter::new(&file))
                 .map_err(no_space)?;
-            archive = (!self.receiver.directories.is_empty()).then_some(file);
+            archive = self.receiver.takes_files.then_some(file);
         }
         let source = format!("the state of {:.3}", state.moment);
         let progress = Progress::begin(self.uploads.client, source).await?;

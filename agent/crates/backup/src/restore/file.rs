@@ -287,7 +287,7 @@ impl FileRestore<'_> {
         } else if survey.redis {
             report.note_redis(attachments.redis(all, deletes).await?, output);
         }
-        if survey.directories && receiver.directories.is_empty() {
+        if survey.directories && !receiver.takes_files {
             (report.omitted).push("the files: this node has no directories".to_owned());
         } else if survey.directories {
             let files = attachments.files(overwrites).await?;

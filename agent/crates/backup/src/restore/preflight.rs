@@ -6,7 +6,7 @@ use basic_agent_types::data::Collections;
 use basic_agent_types::safety::Safety;
 use basic_agent_types::status::Status;
 use basic_database_types::Topology;
-use basic_directories::{DirectoryReport, DirectoryStatus};
+use basic_directories::{AdoptedPath, DirectoryReport, DirectoryStatus};
 
 use crate::Error;
 use crate::file::Survey;
@@ -47,6 +47,8 @@ impl From<Unfit> for Error {
 pub(super) struct Receiver {
     pub(super) status: Status,
     pub(super) directories: Vec<DirectoryStatus>,
+    /// The node replicates directories, although it may have adopted none yet.
+    pub(super) takes_files: bool,
     pub(super) has_redis: bool,
     /// The names of its further database servers.
     pub(super) databases: Vec<String>,
@@ -65,6 +67,7 @@ impl Receiver {
             response => response?.json()?,
         };
         let own = (report.nodes.into_iter()).find(|node| node.node == status.own_id);
+        let takes_files = own.is_some();
         let directories = own.map(|own| own.directories).unwrap_or_default();
         let safety = match client.get(Target::new("/v1/safety")).await {
             // The agent's release predates this route.
@@ -74,6 +77,7 @@ impl Receiver {
         Ok(Self {
             status,
             directories,
+            takes_files,
             has_redis: safety.redis.is_some(),
             databases: safety.databases.into_keys().collect(),
         })
@@ -139,6 +143,13 @@ impl Receiver {
     ) -> Result<(), Unfit> {
         let is_missing = |name: &&String| self.directories.iter().all(|own| own.name != **name);
         match names.find(is_missing) {
+            Some(name) if let Some(adopted) = AdoptedPath::from_name(name) => Err(Unfit {
+                cause: format!(
+                    "the backup has {}, which this cluster has not adopted",
+                    adopted.path().display()
+                ),
+                next: "let the app write there first, or skip it with --force; with --all, that also replaces any data that the cluster has",
+            }),
             Some(name) => Err(Unfit {
                 cause: format!("the backup has the directory {name:?}, and this node does not"),
                 next: "add it to [app] directories, or skip it with --force; with --all, that also replaces any data that the cluster has",

@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use basic_agent_cluster::backups::unreplicated;
 use basic_agent_cluster::instrumentation::{Encoder, Monitored};
 use basic_agent_cluster::records::{RecordError, Records, Table};
 use basic_agent_cluster::writer::Writer;
 use basic_agent_config::WITNESS_LABEL;
 use basic_agent_types::candidacy::ConditionKind;
 use basic_agent_types::finding::{Finding, Kind};
-use basic_agent_types::safety::{BackupState, Safety, SiteState};
+use basic_agent_types::safety::{BackupState, Redundancy, Safety, SiteState};
 use basic_membership::{AnnouncedState, Cluster, Member, MemberState};
 use basic_os::pace;
 use jiff::Timestamp;
@@ -95,6 +96,17 @@ impl SafetyMonitor {
                 redundancy::include(&mut safety, &status, &live);
                 safety.databases.insert(name, status);
             }
+            let at_risk = unreplicated::at_risk(&self.records);
+            let is_covered = at_risk.as_ref().is_ok_and(Vec::is_empty);
+            if !is_covered
+                && matches!(
+                    safety.redundancy,
+                    Redundancy::Automatic | Redundancy::Manual
+                )
+            {
+                safety.redundancy = Redundancy::Asynchronous;
+            }
+            safety.unreplicated = at_risk.unwrap_or_default();
         }
         safety.backups = self.judge().0;
         let schedules = self.schedules.borrow().clone();

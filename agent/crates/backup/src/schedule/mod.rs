@@ -1,5 +1,6 @@
 //! Scheduled backups, in a directory or in off-site storage: their schedule, report and findings.
 
+mod adoptions;
 mod cluster;
 mod contents;
 mod local;
@@ -94,6 +95,8 @@ struct History {
     /// The date of the backup that was begun last, in whole seconds as in its name.
     begun: Option<Timestamp>,
     next: Option<Timestamp>,
+    /// An older backup lacks an adopted path, so the next one is due.
+    outdated_before: Option<Timestamp>,
     error: Option<String>,
     last_failure: Option<BackupFailure>,
     /// The backup after which expired ones could not be deleted, and the cause.
@@ -263,6 +266,12 @@ impl Backups {
 
     async fn follow_schedule(self: &Arc<Self>, cluster: &Cluster) {
         let mut changes = self.place.changes();
+        // The continuous backup has an adopted path within seconds.
+        let directories = self
+            .directories
+            .as_ref()
+            .filter(|_| self.continuous.is_none());
+        let mut adoptions = adoptions::Adoptions::of(directories);
         let mut key = self.key().await;
         let interval = self.config.interval;
         let mut delay = Duration::ZERO;
@@ -285,10 +294,18 @@ impl Backups {
                 self.history.send_modify(|history| history.next = next);
             }
             let due = Instant::now() + delay;
-            while timeout_at(due, changed(&mut changes)).await.is_ok() {
-                // Looking at a bucket costs little. In a directory, a new key opens only a new backup.
-                if self.is_offsite() || failures > 0 || self.key().await != key {
-                    break;
+            let waiting = async {
+                while timeout_at(due, changed(&mut changes)).await.is_ok() {
+                    // Looking at a bucket costs little. In a directory, a new key opens only a new backup.
+                    if self.is_offsite() || failures > 0 || self.key().await != key {
+                        break;
+                    }
+                }
+            };
+            tokio::select! {
+                () = waiting => {}
+                adopted = adoptions.next() => {
+                    self.history.send_modify(|history| history.outdated_before = Some(adopted));
                 }
             }
             wait_active(cluster).await;

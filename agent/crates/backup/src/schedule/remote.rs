@@ -131,7 +131,14 @@ impl Backups {
     async fn look(&self, remote: &Remote, period: Duration) -> Result<Look, Error> {
         let entry = remote.place.enter().await?;
         let catalog = entry.storage.catalog().await?;
-        let delay = remaining(&catalog, &entry.ids, period);
+        let mut delay = remaining(&catalog, &entry.ids, period);
+        let newest = catalog
+            .files()
+            .first()
+            .and_then(|kept| kept.file.taken.parse().ok());
+        if newest < self.history.borrow().outdated_before {
+            delay = Duration::ZERO;
+        }
         self.history.send_modify(|history| {
             history.files = catalog.files();
             history.is_listed = true;

@@ -147,7 +147,7 @@ impl Places {
                 .iter()
                 .flat_map(|pattern| matching(pattern.as_ref()))
                 .collect(),
-            excluded: programs::managed_paths(settings),
+            excluded: programs::managed_paths(settings)?,
             accounts,
             store_packages: (settings.stores.values())
                 .filter_map(|store| store.package.clone())

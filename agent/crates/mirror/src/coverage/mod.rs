@@ -2,16 +2,20 @@
 //!
 //! That state is what [`crate::inspect`] and [`crate::inventory`] find.
 //!
+//! - `adoption`: has the mirror pass the written paths on to the replicated directories.
+//! - `servers`: the database servers that run beside a mirrored app, and are not replicated.
 //! - `uncopied`: what replicated directories hold, and their copies lack.
 //! - [`periodic`]: repeats the comparison while the agent runs, after a signal or when `activity` calls for it. `pacing`
 //!   bounds the cost of that.
 
 mod activity;
+mod adoption;
 mod pacing;
 pub mod periodic;
+mod servers;
 mod uncopied;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -44,7 +48,7 @@ use crate::inspect::{containers, crontab, unmanaged};
 use crate::inventory::code::Code;
 use crate::inventory::covered::Covered;
 use crate::inventory::{Clues, Evidence, Inventory, Scope};
-use crate::system::{cron, timers};
+use crate::system::{cron, services, timers};
 use crate::update;
 use basic_agent_cluster::advice::with_dismissal;
 use basic_agent_config::Installation;
@@ -165,8 +169,8 @@ impl Inspector {
 
     /// Looks at the app's processes or containers.
     pub fn sample(&mut self) -> Result<(), Hidden> {
-        let covered = Covered::new(&self.settings, &self.installation);
-        self.inventory.lock().covered = covered.clone();
+        self.refresh_covered();
+        let covered = self.inventory.lock().covered.clone();
         if self.has_containers() {
             // An image fills its volumes with whatever it needs, so only a directory of the project can be its code.
             let is_exempt = |path: &Path| {
@@ -202,6 +206,16 @@ impl Inspector {
         self.known = Some(known);
         self.check_code(&covered, &crate::inspect::recipes::has_plugins);
         Ok(())
+    }
+
+    fn refresh_covered(&self) {
+        self.inventory.lock().covered = Covered::new(&self.settings, &self.installation);
+    }
+
+    /// The embedded stores and the mapped files that the app and its services have open for writing.
+    fn open_stores(&self) -> Vec<PathBuf> {
+        let stores = self.programs().flat_map(|program| &program.usage.stores);
+        stores.cloned().collect()
     }
 
     fn check_code(&mut self, covered: &Covered, is_exempt: &dyn Fn(&Path) -> bool) {
@@ -407,6 +421,7 @@ impl Inspector {
     /// Adds the processes that were found, and the paths as they are now.
     pub(crate) fn scope(&self, configured: &Scope) -> Scope {
         let mut scope = configured.clone();
+        scope.units.extend(services::gated());
         for Known { app, .. } in self.programs() {
             let unit = app.main.unit();
             if !unit.is_some_and(|unit| unit == scope.agent_unit || scope.units.contains(&unit)) {
@@ -447,10 +462,17 @@ impl Inspector {
         };
         self.neighbors
             .retain(|neighbor| neighbor.app.main.is_alive());
+        let placed = services::gated();
         let neighbors = Vec::from_iter(
             self.neighbors
                 .iter()
-                .filter(|neighbor| !neighbor.is_infrastructure),
+                .filter(|neighbor| !neighbor.is_infrastructure)
+                .filter(|neighbor| {
+                    !neighbor
+                        .unit
+                        .as_ref()
+                        .is_some_and(|unit| placed.contains(unit))
+                }),
         );
         let own = Process::current().and_then(|process| process.unit());
         let mut units = self.units.units();
@@ -462,7 +484,7 @@ impl Inspector {
             crontab::all()
         };
         let gated = timers::gated();
-        units.retain(|unit| !gated.contains_key(&unit.name));
+        units.retain(|unit| !gated.contains_key(&unit.name) && !placed.contains(&unit.name));
         let findings = unmanaged::findings(settings, &marks, &units, &lines, &neighbors);
         findings
             .into_iter()
@@ -598,6 +620,17 @@ impl Inspector {
         inventory.add_roots(roots.iter().map(|root| &*root.path));
         for file in files.written.iter().filter(|file| roots.contain(file)) {
             inventory.note_file(file, Evidence::Changed);
+        }
+        if inventory.adoption.is_some() {
+            // The watcher hears of a write only when the file is closed.
+            let mut open = usage.stores.clone();
+            if self.settings.replicates_sqlite_files() {
+                open.append(&mut files.databases);
+            }
+            for file in open {
+                let by = app.main.unit().unwrap_or_else(|| app.main.name.clone());
+                inventory.note_file(&file, Evidence::Written { by });
+            }
         }
         let databases = files
             .databases

@@ -7,13 +7,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use super::Inspector;
 use super::activity::Activity;
+use super::adoption::Adopter;
 use super::pacing::{Pacing, Reason};
+use super::{Inspector, servers};
 use crate::inspect::app::Hidden;
 use crate::inspect::findings;
 use crate::inventory::observer::Observer;
-use crate::inventory::{self, Scope};
+use crate::inventory::{self, Adoption, Scope};
+use crate::node::Mirror;
 use basic_agent_cluster::advice;
 use basic_agent_cluster::backups::unreplicated;
 use basic_agent_cluster::instrumentation::{Encoder, Monitored};
@@ -82,12 +84,13 @@ impl Inspections {
         self.listeners.subscribe()
     }
 
-    /// Returns only if an inspection panics.
-    pub async fn run(self: Arc<Self>) {
+    /// Returns only if an inspection panics. With a mirror, it also adopts the paths that the app writes to.
+    pub async fn run(self: Arc<Self>, mirror: Option<Arc<Mirror>>) {
         let settings = self.settings.borrow().config.clone();
         let changed = Arc::new(Notify::new());
         let news = changed.clone();
-        let Ok(mut worker) = spawn_blocking(move || Worker::start(settings, news)).await else {
+        let Ok(mut worker) = spawn_blocking(move || Worker::start(settings, news, mirror)).await
+        else {
             return;
         };
         let mut due = Instant::now() + FIRST_DELAY;
@@ -107,9 +110,11 @@ impl Inspections {
                 if is_reloaded {
                     worker.reload(settings.clone());
                 }
+                worker.choose_evidence();
                 if is_due {
                     worker.sample_if_needed(&settings);
                 }
+                worker.adopt(&settings);
                 (worker.report(&settings.dismiss), worker)
             });
             let Ok((inspection, returned)) = working.await else {
@@ -141,10 +146,23 @@ impl Inspections {
                 open.chain(stores.map(|(name, store)| {
                     format!("the store {name}, which stays on {}", store.node)
                 }));
+            let mut lists = unreplicated::Lists {
+                omissions: open.collect(),
+                at_risk: Vec::new(),
+            };
+            // Without the mirror, the cluster promises nothing beyond what its settings name.
+            if self.settings.borrow().config.mirror {
+                let findings = report.findings.iter();
+                let at_risk = findings.filter(|finding| finding.is(Kind::StateNotReplicated));
+                lists.at_risk = at_risk
+                    .filter_map(|finding| finding.subject.clone())
+                    .collect();
+                lists
+                    .at_risk
+                    .retain(|subject| subject != findings::ATTRIBUTES);
+            }
             // The next result tries again.
-            if let Err(error) =
-                unreplicated::publish(&records, &cluster, &Vec::from_iter(open)).await
-            {
+            if let Err(error) = unreplicated::publish(&records, &cluster, &lists).await {
                 debug!(%error, "cannot publish the list of the app's unreplicated state");
             }
         }
@@ -185,6 +203,8 @@ struct Worker {
     inspector: Inspector,
     /// `None` for a Compose project.
     observer: Option<Observer>,
+    mirror: Option<Arc<Mirror>>,
+    adopter: Option<Adopter>,
     configured: Scope,
     began: SystemTime,
     is_sampled: bool,
@@ -206,7 +226,7 @@ struct Worker {
 }
 
 impl Worker {
-    fn start(settings: Config, changed: Arc<Notify>) -> Self {
+    fn start(settings: Config, changed: Arc<Notify>, mirror: Option<Arc<Mirror>>) -> Self {
         let inspector = Inspector::of(settings);
         let configured = inspector.configured_scope();
         let start = || {
@@ -218,6 +238,8 @@ impl Worker {
         };
         Self {
             observer: (!inspector.has_containers()).then(start),
+            adopter: mirror.clone().map(Adopter::new),
+            mirror,
             inspector,
             configured,
             began: SystemTime::now(),
@@ -231,6 +253,29 @@ impl Worker {
             hidden: None,
             beside: Vec::new(),
             listeners: Vec::new(),
+        }
+    }
+
+    fn choose_evidence(&self) {
+        let is_watched = self.observer.as_ref().is_some_and(Observer::can_watch);
+        let adopts = self.adopter.as_ref().is_some_and(Adopter::is_on);
+        self.inspector.inventory.lock().adoption = adopts.then_some(if is_watched {
+            Adoption::Watched
+        } else {
+            Adoption::Unwatched
+        });
+    }
+
+    fn adopt(&mut self, settings: &Config) {
+        let Some(adopter) = &mut self.adopter else {
+            return;
+        };
+        let inventory = &self.inspector.inventory;
+        inventory.lock().set_dismissed(&settings.dismiss);
+        if adopter.step(&self.inspector, settings)
+            && let Some(observer) = &mut self.observer
+        {
+            observer.set_scope(self.inspector.scope(&self.configured));
         }
     }
 
@@ -292,6 +337,7 @@ impl Worker {
         self.inspector.settings.services = settings.services;
         self.inspector.settings.dismiss = settings.dismiss;
         self.configured = self.inspector.configured_scope();
+        self.inspector.inventory.lock().verdicts.clear();
         self.is_unsettled = true;
     }
 
@@ -365,6 +411,14 @@ impl Worker {
         self.is_sampled = true;
         self.hidden = inspector.sample().err();
         self.beside = inspector.unmanaged();
+        if let Some(hosts_own) = self
+            .mirror
+            .as_ref()
+            .and_then(|mirror| mirror.hosts_services())
+        {
+            let servers = servers::unreplicated(&inspector.settings, &inspector.sampled, hosts_own);
+            self.beside.extend(servers);
+        }
         self.listeners = inspector.listeners();
         if self.hidden == Some(Hidden::Container) {
             self.beside.extend(inspector.beside_container());

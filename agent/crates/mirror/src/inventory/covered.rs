@@ -2,9 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use basic_agent_cluster::stores::directories::adopted_paths;
 use basic_agent_config::{Config, Installation};
 use basic_os::host::files::PathFacts as _;
 use basic_os::paths::Intent;
+use tracing::warn;
 
 use super::Scope;
 
@@ -24,12 +26,17 @@ pub(crate) struct Covered {
 
 impl Covered {
     pub(crate) fn new(settings: &Config, installation: &Installation) -> Self {
+        // After an error they count as not replicated, which can only raise a needless warning.
+        let adopted = adopted_paths(settings)
+            .inspect_err(|error| warn!(%error, "cannot read which paths are adopted"))
+            .unwrap_or_default();
         let directories = settings.directories.paths.values().map(PathBuf::as_path);
         let mut stores = Vec::from_iter(
             directories
                 .clone()
                 .map(|directory| (directory, "[app] directories")),
         );
+        stores.extend(adopted.iter().map(|path| (&**path, "the app writes there")));
         stores.extend(
             settings
                 .database

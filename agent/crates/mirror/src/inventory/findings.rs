@@ -7,10 +7,11 @@ use basic_agent_types::finding::{Finding, Kind};
 use basic_os::host::files::PathFacts as _;
 use tracing::warn;
 
-use super::Inventory;
 use super::ledger::OPEN_MAX;
+use super::{Inventory, Verdict};
 use crate::inspect::findings::unreplicated;
 use crate::inspect::unmanaged::advice_for_directory;
+use crate::node::Obstacle;
 use crate::update;
 
 const CODE_CAUSE: &str =
@@ -20,9 +21,7 @@ const NARROW: &str = "in [app] directories, replace it with the directories that
 impl Inventory {
     /// A warning for each open place, except for those whose file `is_reported` otherwise.
     pub(crate) fn open_findings(&self, is_reported: &dyn Fn(&Path) -> bool) -> Vec<Finding> {
-        let places = self
-            .ledger
-            .open_places()
+        let places = (self.reported_places().into_iter())
             .filter(|(_, sighting)| !is_reported(&sighting.file));
         let mut findings = Vec::from_iter(self.ledger.is_full().then(|| {
             unreplicated(format!(
@@ -40,10 +39,14 @@ impl Inventory {
             } else {
                 "file"
             };
-            unreplicated(format!("the app's {kind} {}", place.display()))
+            let finding = unreplicated(format!("the app's {kind} {}", place.display()))
                 .subject(place.display())
                 .evidence(sighting.to_string())
-                .next(self.advice(place, &sighting.file))
+                .next(self.advice(place, &sighting.file));
+            match self.verdicts.get(&sighting.file) {
+                Some(Verdict::Delayed(obstacle)) => delayed(finding, obstacle),
+                _ => finding,
+            }
         }));
         findings
     }
@@ -118,8 +121,23 @@ impl Inventory {
     }
 }
 
+/// Completes the finding about a written place that the cluster cannot adopt.
+fn delayed(finding: Finding, obstacle: &Obstacle) -> Finding {
+    let consequence = match obstacle {
+        Obstacle::HostsOwn => "so a failover loses it",
+        _ => "so only the mirror copies it, and a failover can lose its last changes",
+    };
+    let finding = finding.cause(format!("{obstacle}, {consequence}"));
+    match obstacle {
+        Obstacle::NoPageReplication => finding.next("move its tables to the database server"),
+        Obstacle::NotInWalMode => finding.next("set that program to use WAL mode"),
+        Obstacle::OpenStore => finding.next("let the app use SQLite or a database server"),
+        _ => finding,
+    }
+}
+
 /// The link that selects the release in which a path lies, as `current` does beside `releases/42`.
-fn release_link(path: &Path) -> Option<PathBuf> {
+pub(crate) fn release_link(path: &Path) -> Option<PathBuf> {
     path.ancestors().skip(1).find_map(|release| {
         let mut links = release
             .ancestors()

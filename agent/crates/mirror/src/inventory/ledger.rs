@@ -36,7 +36,7 @@ pub(crate) struct Ledger {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Sighting {
     pub(super) file: PathBuf,
-    evidence: Evidence,
+    pub(super) evidence: Evidence,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -104,7 +104,14 @@ impl Ledger {
         }
         let file = as_text(file).to_owned();
         let sightings = self.open.entry(place).or_default();
-        if sightings.iter().all(|sighting| sighting.file != file) {
+        if let Some(known) = sightings.iter_mut().find(|sighting| sighting.file == file) {
+            // A write is stronger evidence than what a scan has found.
+            if matches!(evidence, Evidence::Written { .. })
+                && !matches!(known.evidence, Evidence::Written { .. })
+            {
+                known.evidence = evidence;
+            }
+        } else {
             // The oldest ones stay, and the newest one is there in case those are deleted.
             sightings.truncate(SIGHTINGS_MAX - 1);
             sightings.push(Sighting { file, evidence });
@@ -160,6 +167,15 @@ impl Ledger {
             !sightings.is_empty()
         });
         self.harmless.retain(|place, _| exists(place));
+    }
+
+    pub(super) fn sightings(&self) -> impl Iterator<Item = &Sighting> {
+        self.open.values().flatten()
+    }
+
+    /// The oldest evidence comes first.
+    pub(super) fn sightings_by_place(&self) -> impl Iterator<Item = (&Path, &[Sighting])> {
+        (self.open.iter()).map(|(place, sightings)| (&**place, &**sightings))
     }
 
     /// Each with its oldest evidence.

@@ -11,8 +11,10 @@
 //! | What the processes execute and map, and what git tracks | `code`, [`crate::inspect::tracked`] | Code |
 //!
 //! `observer` gathers the first two while the agent runs. `covered` says what the settings replicate, and `ledger` remembers the rest.
+//! Where the mirror copies the whole server, `adoption` lets only writes count, and the cluster replicates those paths by itself.
 //! A Compose project has its own evidence, the running containers: see `crate::inspect::containers`.
 
+mod adoption;
 pub mod code;
 pub(crate) mod covered;
 mod findings;
@@ -29,7 +31,7 @@ mod watch;
 #[cfg(target_os = "linux")]
 mod watcher;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -40,12 +42,15 @@ use tracing::{debug, warn};
 
 use crate::inspect::suggest::{self, Harmless};
 use crate::update;
+pub use adoption::Adoption;
+pub(crate) use adoption::Verdict;
 use basic_os::host::{listing, names};
 use code::{Code, Proof};
 use covered::Covered;
+pub(crate) use findings::release_link;
 pub use holdings::Clues;
 pub(crate) use ledger::Evidence;
-use ledger::Ledger;
+use ledger::{Ledger, Sighting};
 pub(crate) use protocol::Scope;
 use protocol::Write;
 use scan::Scan;
@@ -84,6 +89,10 @@ pub struct Inventory {
     saved: Ledger,
     /// A file of the program in each replicated directory that has one.
     replicated_code: Vec<(PathBuf, Proof)>,
+    /// Set while the cluster adopts the paths that the app writes to.
+    pub adoption: Option<Adoption>,
+    /// The written files that have not been adopted.
+    pub(crate) verdicts: BTreeMap<PathBuf, Verdict>,
 }
 
 impl Inventory {
@@ -103,6 +112,8 @@ impl Inventory {
             ledger: saved.clone(),
             saved,
             replicated_code: Vec::new(),
+            adoption: None,
+            verdicts: BTreeMap::new(),
         }
     }
 
@@ -173,6 +184,14 @@ impl Inventory {
             Some((place, _)) if place.ends_with("vendor") && !names::is_code(file) => {
                 self.note_open(file, evidence)
             }
+            // A word in a longer name, as in `tmp-orders`, is too weak a reason to risk data. Adopting a cache only costs time.
+            Some((place, Harmless::Cache | Harmless::Temporary))
+                if self.adoption.is_some()
+                    && place != file
+                    && !names::is_disposable_name(names::file_name(&place)) =>
+            {
+                self.note_open(file, evidence)
+            }
             Some((place, why)) => self.ledger.note_harmless(place, why),
             None => self.note_open(file, evidence),
         }
@@ -215,7 +234,8 @@ impl Inventory {
     fn note_open(&mut self, file: &Path, evidence: Evidence) -> bool {
         if let Some(place) = self.ledger.place_around(file) {
             self.ledger.note_open(place, file, evidence);
-            return false;
+            // The place may be known only for files that are left to the mirror.
+            return self.adoption.is_some() && !self.verdicts.contains_key(file);
         } else if self.ledger.is_full() {
             return false;
         } else if let Some(place) = self
@@ -319,6 +339,8 @@ impl Inventory {
         let covered = &self.covered;
         let is_left = |file: &Path| may_exist(file) && !covered.contains(file);
         self.ledger.prune(&is_left, &may_exist);
+        let files = BTreeSet::from_iter(self.ledger.sightings().map(|sighting| &sighting.file));
+        self.verdicts.retain(|file, _| files.contains(file));
     }
 
     /// Looks for the app's own code in the replicated directories. `is_exempt` holds for those in which it installs plugins.
@@ -340,6 +362,23 @@ impl Inventory {
         places.map(|(path, _)| path.to_owned()).collect()
     }
 
+    /// The open places, each with a file as evidence. While the cluster adopts paths, those are only the ones for which it cannot.
+    fn reported_places(&self) -> Vec<(&Path, &Sighting)> {
+        let is_reported = |sighting: &&Sighting| {
+            let is_delayed = matches!(self.verdicts.get(&sighting.file), Some(Verdict::Delayed(_)));
+            self.adoption.is_none()
+                || is_delayed
+                || self
+                    .dismissed
+                    .iter()
+                    .any(|above| sighting.file.starts_with(above))
+        };
+        let places = self.ledger.sightings_by_place();
+        places
+            .filter_map(|(place, sightings)| Some((place, sightings.iter().find(is_reported)?)))
+            .collect()
+    }
+
     /// All places, whether or not `[app] dismiss` names them.
     pub fn entries(&self) -> Vec<Entry> {
         let replicated = self.covered.stores.iter();
@@ -347,7 +386,7 @@ impl Inventory {
             replicated.map(|(path, why)| Entry::new(path.display(), Class::Replicated, why));
         let harmless = self.ledger.harmless.iter();
         let harmless = harmless.map(|(path, why)| why.entry(path.display()));
-        let open = self.ledger.open_places();
+        let open = self.reported_places().into_iter();
         let open = open.map(|(path, first)| Entry::new(path.display(), Class::Open, first));
         replicated.chain(harmless).chain(open).collect()
     }

@@ -14,7 +14,7 @@ use tracing::warn;
 use super::protocol::Doubt;
 use super::scan::Scan;
 use super::watch::{State, Watch};
-use super::{Clues, Inventory, Scope};
+use super::{Adoption, Clues, Inventory, Scope};
 use crate::inspect::account::Account;
 
 /// The scan also finds what a person has copied to the host, or what the app has written while no agent ran.
@@ -68,7 +68,9 @@ impl Observer {
 
     /// Starts a scan for the accounts of the running app, if one is due.
     pub(crate) fn scan_if_due(&mut self, mut accounts: Vec<Account>, mut clues: Clues) {
-        accounts.retain(|account| Scan::is_useful(account, self.watch.is_some()));
+        // The mirror has the files that a scan would find, and the next write to them is seen.
+        let is_needless = self.inventory.lock().adoption == Some(Adoption::Watched);
+        accounts.retain(|account| !is_needless && Scan::is_useful(account, self.watch.is_some()));
         self.has_accounts = !accounts.is_empty();
         if let Some(ended) = self.scanning.take_if(|thread| thread.is_finished()) {
             self.rescan_due = ended
@@ -136,6 +138,13 @@ impl Observer {
         self.watch.is_some()
     }
 
+    /// Whether the app's writes are watched, or will be once the watcher has started.
+    pub(crate) fn can_watch(&self) -> bool {
+        self.watch
+            .as_ref()
+            .is_some_and(|watch| watch.is_supported())
+    }
+
     pub(crate) fn watched_since(&self) -> Option<SystemTime> {
         match self.state() {
             State::Watching { since, .. } => Some(since),
@@ -163,7 +172,11 @@ impl Observer {
                 "its writes are not watched, because {cause}, so this rests on repeated searches, which is weaker evidence"
             ),
         };
-        let ledger = &self.inventory.lock().ledger;
+        let inventory = self.inventory.lock();
+        if inventory.adoption == Some(Adoption::Watched) {
+            return format!("{text}; the cluster adopts the paths that they write to");
+        }
+        let ledger = &inventory.ledger;
         let scan = match (ledger.scanned.map(rfc3339), &ledger.scan_gap) {
             (Some(time), None) => format!("the disks were scanned at {time}"),
             (Some(time), Some(gap)) => {

@@ -365,3 +365,50 @@ fn the_files_that_an_app_compiles_are_one_place() {
         ["compiled/*.php", "notes.json"]
     );
 }
+
+#[test]
+fn with_adoption_only_a_write_counts_and_only_an_obstacle_is_reported() {
+    let disk = Disk::with(&["site/app.py", "old/scans/a.pdf"]);
+    let mut inventory = disk.inventory("");
+    inventory.adoption = Some(Adoption::Watched);
+    let account = "shop".to_owned();
+    inventory.note_open(
+        &disk.top.join("old/scans/a.pdf"),
+        Evidence::Owned { account },
+    );
+    for file in [
+        "site/cache/page",
+        "site/app.log",
+        "site/orders-tmp/1",
+        "site/state.json",
+    ] {
+        disk.report(&mut inventory, file, false);
+    }
+    let written = ["site/orders-tmp/1", "site/state.json"].map(|file| disk.top.join(file));
+    assert_eq!(inventory.undecided_files(), written);
+    assert_eq!(inventory.open_findings(&|_| false), []);
+
+    let [order, state] = written;
+    assert_eq!(
+        inventory.directories_for(&order),
+        [disk.top.join("site/orders-tmp")]
+    );
+    assert!(inventory.directories_for(&state).is_empty());
+    let obstacle = Verdict::Delayed(crate::node::Obstacle::Limit);
+    inventory
+        .verdicts
+        .extend([(order, obstacle), (state, Verdict::Code)]);
+    assert!(inventory.undecided_files().is_empty());
+    assert_eq!(
+        disk.places(&mut inventory, Class::Open),
+        ["site/orders-tmp"]
+    );
+    let findings = inventory.open_findings(&|_| false);
+    assert!(findings[0].cause.contains("are adopted already"));
+
+    disk.report(&mut inventory, "old/scans/a.pdf", false);
+    assert_eq!(
+        inventory.undecided_files(),
+        [disk.top.join("old/scans/a.pdf")]
+    );
+}

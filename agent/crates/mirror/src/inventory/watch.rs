@@ -6,6 +6,7 @@ use std::io::{self, BufRead as _, BufReader};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 use std::{env, fs, process, thread};
 
@@ -41,6 +42,8 @@ pub(crate) struct Watch {
     /// Notified when the inventory or the state has changed.
     changed: Arc<Notify>,
     state: Mutex<State>,
+    /// The host has refused fanotify, so no further watcher is started.
+    is_refused: AtomicBool,
     link: Mutex<Link>,
     /// Since when there may have been writes that only a scan can find.
     unclear_since: Mutex<Option<(SystemTime, Doubt)>>,
@@ -81,6 +84,7 @@ impl Watch {
             inventory,
             changed,
             unclear_since: Mutex::default(),
+            is_refused: AtomicBool::new(false),
             state: Mutex::new(State::Unwatched("the watcher is starting".to_owned())),
             link: Mutex::new(Link {
                 scope,
@@ -93,6 +97,10 @@ impl Watch {
             watch.set_state(State::Unwatched(error.to_string()));
         }
         watch
+    }
+
+    pub(crate) fn is_supported(&self) -> bool {
+        !self.is_refused.load(Relaxed)
     }
 
     pub(crate) fn state(&self) -> State {
@@ -137,6 +145,7 @@ impl Watch {
                         cause,
                         "the app's writes cannot be watched, so the disks are scanned more often"
                     );
+                    self.is_refused.store(true, Relaxed);
                     return self.set_state(State::Unwatched(cause));
                 }
                 Err(error) => error.to_string(),

@@ -1,17 +1,11 @@
 //! Reads this host's files, packages and accounts into an index. Everything here blocks.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 
-use basic_agent_config::Config;
-use basic_os::host::process::Process;
-use basic_os::host::sockets::{self, Address};
-
-use super::Mirror;
+use super::{Mirror, units};
 use crate::error::{Error, Result};
-use crate::inspect::service::Server;
 use crate::snapshot::{self, Contents, Index, Retained, Scope, State};
-use crate::system::{Origin, System, cron, dpkg, timers};
+use crate::system::{Origin, System, cron, dpkg};
 
 /// How much of the host a snapshot has.
 #[derive(Clone, Copy, PartialEq)]
@@ -65,7 +59,6 @@ impl Mirror {
             snapshot::scan_host(store, scope.clone(), &retained, Contents::Stored, watch)
         })?;
         omitted.append(&mut scan.omitted);
-        omitted.extend(running_servers(&scan.skipped, &settings));
         let previous = previous.unwrap_or_default();
         // A file that is in use at one scan only is just being copied or downloaded.
         let lasting = scan.surroundings.in_use.intersection(&previous.excluded);
@@ -94,58 +87,22 @@ impl Mirror {
                 .filter_map(|store| store.package.as_ref());
             let mut dismissed = Vec::from_iter(of_stores.map(|name| format!("package:{name}")));
             dismissed.extend(settings.dismiss.iter().cloned());
-            let mut timers = timers::enabled(|path| index.has(path))?;
-            let managed = settings.units();
-            timers.retain(|timer, service| {
-                [timer.as_str(), service.as_str()].iter().all(|unit| {
-                    !managed
-                        .iter()
-                        .any(|own| *own == *unit || format!("{own}.service") == *unit)
-                        && !settings.dismiss.iter().any(|entry| entry == unit)
-                })
-            });
+            let previous = previous.system.unwrap_or_default();
+            let (timers, services) = units::of_team(&index, &settings, &previous)?;
             let origin = Origin {
-                previous: &previous.system.unwrap_or_default(),
+                previous: &previous,
                 lacking: &state.lacking_packages,
                 own_logins: &retained.logins,
                 owners: BTreeSet::from_iter(owners),
                 uses_cron,
                 timers,
+                services,
                 dismissed: &dismissed,
             };
             index.scope.system = Some(System::capture(store, &origin)?);
         }
         Ok(index)
     }
-}
-
-/// A database server works in its data directory. Nobody misses that of one that no longer runs, and `status` has a line of
-/// its own for a store. Each host may have its own copy of a server whose address is dismissed.
-fn running_servers(skipped: &BTreeSet<PathBuf>, settings: &Config) -> BTreeSet<String> {
-    let is_store = |unit: String| {
-        settings
-            .stores
-            .values()
-            .any(|store| store.unit.as_ref() == Some(&unit))
-    };
-    let processes = Process::all()
-        .into_iter()
-        .filter(|process| !process.unit().is_some_and(is_store));
-    let dismissed = Vec::from_iter(settings.dismiss.iter().map(|entry| {
-        entry
-            .parse()
-            .map_or_else(|_| Address::Unix(entry.into()), Address::Ip)
-    }));
-    let of_dismissed = BTreeSet::from_iter(
-        Server::all(&sockets::streams())
-            .iter()
-            .filter(|server| dismissed.iter().any(|address| server.is_at(address)))
-            .filter_map(|server| server.process.directory()),
-    );
-    let used = processes.filter_map(|process| process.directory());
-    used.filter(|path| skipped.contains(path) && !of_dismissed.contains(path))
-        .map(|path| format!("{} belongs to a database server", path.display()))
-        .collect()
 }
 
 pub(super) fn require_idle_dpkg() -> Result<()> {

@@ -34,13 +34,18 @@ impl Mirror {
                 warn!(%error, "the app starts without the mirror's last snapshot");
             }
         }
-        let _turn = self.turn.lock().await;
+        let turn = self.turn.lock().await;
         self.update(|own| {
             own.role = Role::Writer;
             own.own_changes = Listing::default();
             own.failure = None;
         });
-        Tenure(self.clone())
+        let tenure = Tenure(self.clone());
+        drop(turn);
+        if let Err(error) = self.inherit_adoptions().await {
+            warn!(%error, "the app starts without a path that other nodes have adopted");
+        }
+        tenure
     }
 
     async fn catch_up(self: &Arc<Self>) -> Result<()> {
@@ -168,9 +173,9 @@ impl Mirror {
                 .as_ref()
                 .is_none_or(|own| own.deployment != head.deployment);
         let protected = self
-            .locked(|this| Ok(snapshot::protected(&this.settings())))
+            .locked(|this| snapshot::protected(&this.settings()))
             .await?;
-        let data = snapshot::data_paths(&self.settings());
+        let data = snapshot::data_paths(&self.settings())?;
         let restarts = self.has_running_code() && self.differences(head.index).await?.count > 0;
         let writing = async {
             self.require_no_casualty(&head)?;
@@ -238,7 +243,7 @@ impl Mirror {
     pub(super) async fn differences(self: &Arc<Self>, index: Blob) -> Result<Listing> {
         self.locked(move |this| {
             let mut target = Index::read(&this.store, index)?.into_fitting()?;
-            let mut protected = snapshot::protected(&this.settings());
+            let mut protected = snapshot::protected(&this.settings())?;
             protected.extend(target.scope.hosts_roots());
             let retained = Retained::beside(&this.store, &target)?;
             let scope = target.scope.clone();

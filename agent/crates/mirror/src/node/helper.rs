@@ -19,6 +19,7 @@ use crate::programs::UNIT_DIRECTORY;
 use crate::snapshot::{self, Blob, Head, Index, Scope, Store, Wanted};
 use crate::system::apt::{self, Others};
 use crate::system::cron;
+use crate::system::services::{self, Services};
 use crate::system::timers::{self, Timers};
 use crate::validation;
 
@@ -52,8 +53,14 @@ pub(crate) enum Request {
         which: Wanted,
         protected: BTreeSet<PathBuf>,
     },
-    /// Lets cron, and the services of these timers, run only while this host is the writer.
-    Gate { uses_cron: bool, timers: Timers },
+    /// Lets cron, the services of these timers, and these services run only while this host is the writer.
+    Gate {
+        uses_cron: bool,
+        timers: Timers,
+        services: Services,
+    },
+    /// Starts or stops those services.
+    PlaceServices { is_writer: bool },
     /// Says at each login which node is the writer, or stops that.
     Notice { writer: Option<String> },
 }
@@ -148,11 +155,16 @@ fn perform(request: Request) -> Result<()> {
             snapshot::install_packages(&store, index, which, &protected, Others::AreInstalled, None)
                 .and(apt::allow_services())
         }
-        Request::Gate { uses_cron, timers } => {
+        Request::PlaceServices { is_writer } => services::place(is_writer),
+        Request::Gate {
+            uses_cron,
+            timers,
+            services,
+        } => {
             if uses_cron {
                 cron::add_gate()?;
             }
-            timers::set_gates(&timers)
+            timers::set_gates(&timers).and(services::set_gates(&services))
         }
         Request::Notice {
             writer: Some(writer),

@@ -2,12 +2,16 @@
 //!
 //! Only the node that runs the app makes snapshots (`capture`, `publish`). It names the newest in its `report`, and each standby
 //! fetches that (`transfer`) and has its `helper` install it (`follow`), after its `packages`. `requests` has what operators and other nodes ask for.
+//! `units` has the team's timers and services, and `commands` lets a handover wait for those of cron.
+//! `adoption` passes the paths that the app writes to on to the replicated directories.
 //! `withheld` has the one case in which a snapshot travels while the site fails.
 
+mod adoption;
 mod backups;
 mod capture;
 #[cfg_attr(not(target_os = "linux"), path = "unwatched.rs")]
 mod changes;
+mod commands;
 mod follow;
 pub mod helper;
 mod packages;
@@ -16,9 +20,10 @@ mod publish;
 mod report;
 mod requests;
 mod transfer;
+mod units;
 mod withheld;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -36,6 +41,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
+pub(crate) use self::adoption::Obstacle;
 use self::changes::Watch;
 pub use self::follow::Tenure;
 use self::report::{Failure, Report, Role};
@@ -44,7 +50,7 @@ pub use self::transfer::Source;
 use crate::error::{Error, Result};
 use crate::exchange::Exchange;
 use crate::programs::UNIT_DIRECTORY;
-use crate::snapshot::{Head, Scan, Scope, State, Store, is_output};
+use crate::snapshot::{Head, Retained, Scan, Scope, State, Store, is_output};
 use crate::system;
 use crate::{Parts, RETRY_INTERVAL, SAFETY_INTERVAL, WAIT_INTERVAL, blocking};
 
@@ -67,6 +73,8 @@ pub struct Mirror {
     scope: Mutex<Arc<Scope>>,
     /// The files that the last scan has left out, because a program was writing them.
     in_use: Mutex<BTreeSet<PathBuf>>,
+    /// The SQLite files that a service had open for writing at the last scan, each with that service.
+    open_databases: Mutex<BTreeMap<PathBuf, String>>,
     package_attempt: Mutex<Option<packages::Attempt>>,
     /// It exists from the first scan on.
     watch: tokio::sync::SetOnce<Watch>,
@@ -84,14 +92,16 @@ impl Mirror {
         let this = Arc::new(Self {
             reports: Exchange::new(REPORTS, parts.conditions.cluster(), &parts.rpc),
             compose: Compose::of(&parts.settings()),
-            parts,
             store: Store::of_host(),
             own: watch::Sender::new(Report {
                 accepts_whole: system::apt::is_present(),
+                adopted: parts.directories.iter().flat_map(adoption::names).collect(),
                 ..Report::default()
             }),
+            parts,
             scope: Mutex::default(),
             in_use: Mutex::default(),
+            open_databases: Mutex::default(),
             package_attempt: Mutex::default(),
             watch: tokio::sync::SetOnce::new(),
             changes: watch::Sender::default(),
@@ -120,6 +130,8 @@ impl Mirror {
             self.keep_watching_shared_files(),
             self.start_relays(),
             self.keep_equal(),
+            self.keep_placing_services(),
+            self.keep_following_adoptions(),
             self.keep_fetching_withheld(),
             self.keep_notice()
         );
@@ -262,6 +274,17 @@ impl Mirror {
         self.is_on() && own.head.as_ref().is_some_and(|head| head.trees.is_some())
     }
 
+    /// The services that this host had before it got the whole server; `None` until then. It blocks.
+    pub(crate) fn hosts_services(&self) -> Option<BTreeSet<String>> {
+        // After an error they count as the server's, which can only raise a needless warning.
+        let retained = || Retained::of_writer(&self.store).unwrap_or_default();
+        self.has_whole_server().then(|| retained().services)
+    }
+
+    pub(crate) fn open_databases(&self) -> BTreeMap<PathBuf, String> {
+        self.open_databases.lock().clone()
+    }
+
     /// Why a node lacks some of the server's packages.
     pub(crate) fn package_failure(&self, node: &str) -> Option<String> {
         self.reports.all().get(node)?.package_failure.clone()
@@ -402,6 +425,7 @@ impl Mirror {
         let watch = self.watch.get().expect("it was set above");
         watch.add(UNIT_DIRECTORY.as_ref());
         watch.add(system::timers::ENABLED.as_ref());
+        watch.add(system::services::ENABLED.as_ref());
         // The last scan's exclusions stay in force meanwhile, or a busy log would cause the next scan during each one.
         let mut watched = scope.clone();
         watched
@@ -411,6 +435,7 @@ impl Mirror {
         let scan = scan(&|directory| watch.add(directory))?;
         *self.scope.lock() = Arc::new(scan.index.scope.clone());
         self.in_use.lock().clone_from(&scan.surroundings.in_use);
+        (self.open_databases.lock()).clone_from(&scan.surroundings.open_databases);
         Ok(scan)
     }
 

@@ -47,7 +47,7 @@ impl Mirror {
             "installing the writer's packages"
         );
         let protected = self
-            .locked(|this| Ok(snapshot::protected(&this.settings())))
+            .locked(|this| snapshot::protected(&this.settings()))
             .await?;
         let outcome = self
             .ask_helper(helper::Request::Packages {

@@ -7,12 +7,11 @@ use basic_agent_types::candidacy::ConditionKind;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+use super::Mirror;
 use super::capture::Extent;
 use super::report::Role;
-use super::{Mirror, helper};
 use crate::error::{Error, Result};
 use crate::snapshot::{Blob, Head, Index, Retained, State};
-use crate::system::{System, cron, timers};
 
 /// How long the health checks get to notice that a change has broken the site.
 pub(super) const OBSERVATION: Duration = Duration::from_secs(8);
@@ -196,18 +195,13 @@ impl Mirror {
     /// Publishes a snapshot of the files that this host has already.
     pub(super) async fn record(self: &Arc<Self>, head: Head) -> Result<()> {
         info!(snapshot = head.id(), "publishing a snapshot of the mirror");
-        // The next writer will run this host's crontab lines and timers.
+        // The next writer will run this host's crontab lines, timers and services.
         let index = head.index;
         let scope = self
             .locked(move |this| Index::scope_of(&this.store, index))
             .await?;
-        if let Some(System {
-            uses_cron, timers, ..
-        }) = scope.system
-            && (uses_cron && !cron::has_gate() || timers != timers::gated())
-        {
-            self.ask_helper(helper::Request::Gate { uses_cron, timers })
-                .await?;
+        if let Some(system) = scope.system {
+            self.gate(system).await?;
         }
         self.locked(|this| {
             if head.trees.is_some() {

@@ -1,6 +1,6 @@
 //! What each node says about its mirror, and the findings and conditions that follow. No IO.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -45,6 +45,8 @@ pub(super) struct Report {
     pub(super) accepts_whole: bool,
     /// Its snapshots have only the app's trees, although an operator could extend them to the whole server.
     pub(super) can_widen: bool,
+    /// The names of the paths that it replicates although no setting names them.
+    pub(super) adopted: BTreeSet<String>,
     /// Why it cannot store `head` with the backups.
     pub(super) backup_failure: Option<String>,
 }

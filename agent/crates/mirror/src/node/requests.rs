@@ -152,6 +152,9 @@ impl Mirror {
         self.handle(FINISH, |this, ()| async move { this.publish_now().await });
         self.handle(RELEASE, |this, ()| this.release_withheld());
         self.handle(FLUSH, Self::send_outstanding);
+        self.handle(super::commands::AWAIT_COMMANDS, |this, ()| {
+            this.await_own_commands()
+        });
         self.handle(HISTORY, |this, ()| async move {
             Ok(this.state().await?.history)
         });
@@ -278,6 +281,7 @@ impl Mirror {
         let data_dir = &settings.node.data_dir;
         let installation = Installation::read(data_dir).map_err(about(data_dir))?;
         let mut places = Inventory::open(&settings, &installation).open_places();
+        places.extend(self.adopted().iter().map(|adopted| adopted.path()));
         let scope = self.scope.lock();
         places.retain(|place| scope.is_apps(place) && !scope.roots.contains(place));
         Ok(places)

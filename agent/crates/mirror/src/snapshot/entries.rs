@@ -17,6 +17,18 @@ impl Unsorted {
         self.0.push((path.into_boxed_path(), entry));
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn truncate(&mut self, len: usize) {
+        self.0.truncate(len);
+    }
+
+    pub(super) fn retain(&mut self, keeps: impl Fn(&Path) -> bool) {
+        self.0.retain(|(path, _)| keeps(path));
+    }
+
     /// Keeps one entry for each path. It is fastest if they are in order already.
     pub(super) fn sorted(mut self) -> Entries {
         self.0.sort_unstable_by(|one, other| one.0.cmp(&other.0));

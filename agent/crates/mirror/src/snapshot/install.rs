@@ -23,7 +23,7 @@ use super::{
 };
 use crate::error::{Error, Result, about};
 use crate::programs::normalized;
-use crate::system::{cron, dpkg, shadow, timers};
+use crate::system::{cron, dpkg, services, shadow, timers};
 
 /// The kernel follows no more links in one path.
 const LINKS_MAX: usize = 40;
@@ -115,6 +115,7 @@ pub(crate) fn install(
     state.lacking_packages.clear();
     if let Some(system) = &target.scope.system {
         completion = completion.and(timers::follow(&system.timers));
+        completion = completion.and(services::follow(&(&system.services - &retained.services)));
         let installed = dpkg::installed()?;
         let lacking = system
             .packages

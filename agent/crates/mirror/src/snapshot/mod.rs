@@ -24,6 +24,9 @@ mod prepare;
 mod retained;
 mod scan;
 mod scope;
+mod sqlite;
+#[cfg(test)]
+mod sqlite_tests;
 mod store;
 mod surroundings;
 #[cfg(test)]
@@ -52,4 +55,5 @@ pub use retained::Retained;
 pub(crate) use scan::{Contents, Scan, scan, scan_host};
 pub use scope::Scope;
 pub(crate) use scope::is_output;
+pub(crate) use sqlite::{database_files, log_index};
 pub use store::{Batch, Blob, Digest, Store};

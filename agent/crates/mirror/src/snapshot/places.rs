@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use basic_agent_app::compose::Compose;
+use basic_agent_cluster::stores::directories::adopted_paths;
 use basic_agent_config::{Config, Installation};
 use basic_agent_site::configuration::Configuration;
 use basic_agent_site::renewal::Renewal;
@@ -97,7 +98,7 @@ impl Scope {
         let installation = Installation::read(data_dir).map_err(about(data_dir))?;
         let mut finder = Finder {
             scope: Self {
-                excluded: protected(settings),
+                excluded: protected(settings)?,
                 ..Self::default()
             },
             omitted: Vec::new(),
@@ -352,15 +353,9 @@ impl Finder {
 }
 
 /// The paths that the mirror neither reads nor writes on this host.
-pub(crate) fn protected(settings: &Config) -> BTreeSet<PathBuf> {
-    let mut given = programs::managed_paths(settings);
-    given.extend(
-        settings
-            .dismiss
-            .iter()
-            .map(PathBuf::from)
-            .filter(|path| path.is_absolute()),
-    );
+pub(crate) fn protected(settings: &Config) -> Result<BTreeSet<PathBuf>> {
+    let mut given = programs::managed_paths(settings)?;
+    given.extend(settings.dismissed_paths());
     // A link to the data is a part of the tree, so only its target is left out.
     let real = |path: &PathBuf| {
         path.ancestors().find_map(|above| {
@@ -372,12 +367,13 @@ pub(crate) fn protected(settings: &Config) -> BTreeSet<PathBuf> {
             ))
         })
     };
-    given.iter().filter_map(real).collect()
+    Ok(given.iter().filter_map(real).collect())
 }
 
 /// The paths of the replicated data, as the settings spell them.
-pub(crate) fn data_paths(settings: &Config) -> Vec<PathBuf> {
-    let mut paths = Vec::from_iter(settings.directories.paths.values().cloned());
+pub(crate) fn data_paths(settings: &Config) -> Result<Vec<PathBuf>> {
+    let mut paths = adopted_paths(settings).map_err(about(&settings.node.data_dir))?;
+    paths.extend(settings.directories.paths.values().cloned());
     paths.push(settings.node.data_dir.clone());
     paths.extend(settings.database.sqlite_file().map(Path::to_path_buf));
     paths.extend(
@@ -386,7 +382,7 @@ pub(crate) fn data_paths(settings: &Config) -> Vec<PathBuf> {
             .map(|server| server.data_dir.clone()),
     );
     paths.extend(settings.redis.iter().map(|redis| redis.data_dir.clone()));
-    paths
+    Ok(paths)
 }
 
 /// What `[app] ignore` names by its path in a replicated directory, as `--detect` does with the code beside the data.

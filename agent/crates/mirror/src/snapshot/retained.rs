@@ -24,6 +24,8 @@ pub struct Retained {
     pub paths: BTreeSet<PathBuf>,
     /// The packages of the services that ran on the host. Their settings and their state may be its identity.
     pub packages: BTreeSet<String>,
+    /// Those services themselves. They go on running on the host, also if the server has one of the same name.
+    pub(crate) services: BTreeSet<String>,
     pub(crate) logins: Logins,
 }
 
@@ -80,6 +82,7 @@ impl Retained {
         };
         Ok(Self {
             paths: ["/".into()].into(),
+            services: names.clone().map(str::to_owned).collect(),
             packages: dpkg::providers(&names.map(file_of).collect(), trees)?,
             logins: shadow::read()?.own_logins(&system.accounts),
         })

@@ -20,7 +20,7 @@ use rustix::fs::OFlags;
 use super::entries::Unsorted;
 use super::entry::{Content, Entry, Name};
 use super::surroundings::Surroundings;
-use super::{Batch, Blob, Digest, Index, Owner, Retained, Scope, Store, disk, is_output};
+use super::{Batch, Blob, Digest, Index, Owner, Retained, Scope, Store, disk, is_output, sqlite};
 use crate::error::{Error, Result, about};
 
 /// The files of a database server are of no use without that server's own replication.
@@ -31,6 +31,8 @@ const ENGINE_MARKERS: [&str; 2] = ["engine-id", "io.containerd.metadata.v1.bolt"
 const WATCHED_DEPTH: usize = 4;
 const PATH_BYTES_MAX: usize = 3500;
 const OMITTED_MAX: usize = 20;
+/// How often a SQLite database is copied before it is left out for changing all the time.
+const DATABASE_ATTEMPTS: usize = 8;
 
 /// A hash of all that changes when a file's content does.
 type Stamp = [u8; 32];
@@ -49,6 +51,8 @@ struct Known(Vec<u8>);
 
 struct Scanner<'a> {
     store: &'a Store,
+    /// The scope before the scan has added its own exclusions.
+    scope: Scope,
     contents: Contents,
     batch: Batch,
     /// The last scan's cache.
@@ -63,6 +67,8 @@ struct Scanner<'a> {
     entries: Unsorted,
     skipped: BTreeSet<PathBuf>,
     omitted: Vec<String>,
+    /// The SQLite databases that have changed or are in use, until they are copied after all other files.
+    databases: Option<BTreeSet<PathBuf>>,
 }
 
 /// Whether a scan reads the files.
@@ -88,14 +94,26 @@ pub(crate) fn scan_host(
     watch: &dyn Fn(&Path),
 ) -> Result<Scan> {
     let cache = store.directory().join("stamps");
-    let mut scanner = Scanner::new(store, &cache, contents)?;
+    let mut scanner = Scanner::new(store, scope.clone(), &cache, contents)?;
     scanner.exclude_unreachable(&mut scope)?;
     let mut surroundings = Surroundings::default();
     if scope.is_whole() {
         surroundings = Surroundings::exclude_from(&mut scope, retained)?;
     }
     let parents = scanner.add_trees(&mut scope, &surroundings, watch)?;
+    for unsteady in scanner.add_databases()? {
+        if unsteady.to_str().is_some() {
+            scope.excluded.extend(sqlite::database_files(&unsteady));
+        }
+        surroundings.in_use.insert(unsteady);
+    }
     scanner.add_parents(&scope, &parents)?;
+    for unseen in &surroundings.unseen {
+        scanner.omit(
+            unseen,
+            "cannot be listed, so a file may be copied while that process writes it",
+        );
+    }
     scanner.batch.commit()?;
     if !scope.is_transient && contents == Contents::Stored {
         atomic::replace(&cache, &scanner.stamps).map_err(about(&cache))?;
@@ -127,10 +145,11 @@ impl Known {
 }
 
 impl<'a> Scanner<'a> {
-    fn new(store: &'a Store, cache: &Path, contents: Contents) -> Result<Self> {
+    fn new(store: &'a Store, scope: Scope, cache: &Path, contents: Contents) -> Result<Self> {
         let cached = if_present(fs::read(cache)).map_err(about(cache))?;
         Ok(Self {
             store,
+            scope,
             contents,
             batch: Batch::new(store)?,
             known: Known::new(cached.unwrap_or_default()),
@@ -142,6 +161,7 @@ impl<'a> Scanner<'a> {
             entries: Unsorted::default(),
             skipped: BTreeSet::new(),
             omitted: Vec::new(),
+            databases: (contents == Contents::Stored).then(BTreeSet::new),
         })
     }
 
@@ -231,6 +251,49 @@ impl<'a> Scanner<'a> {
         Ok(parents)
     }
 
+    /// Returns the databases that have changed during each attempt, and are left out.
+    fn add_databases(&mut self) -> Result<Vec<PathBuf>> {
+        let databases = self.databases.take().unwrap_or_default();
+        let files = BTreeSet::from_iter(
+            databases
+                .iter()
+                .flat_map(|path| sqlite::database_files(path)),
+        );
+        // The walk has taken an unchanged database for a plain file before it came to its log.
+        self.entries.retain(|path| !files.contains(path));
+        let mut unsteady = Vec::new();
+        for path in databases {
+            if !self.add_database(&path)? {
+                unsteady.push(path);
+            }
+        }
+        Ok(unsteady)
+    }
+
+    /// Adds a database with its log and its journal. Returns false if that has not given a consistent copy.
+    fn add_database(&mut self, path: &Path) -> Result<bool> {
+        let Some((parent, name)) = disk::open_directory(directory_of(path))?.zip(path.file_name())
+        else {
+            return Ok(true);
+        };
+        let state = || sqlite::State::read(&parent, name).map_err(about(path));
+        for _ in 0..DATABASE_ATTEMPTS {
+            let before = state()?;
+            if before.is_settled() {
+                let others = self.entries.len();
+                for file in sqlite::copied_files(path) {
+                    self.add(&parent, file)?;
+                }
+                if state()? == before {
+                    return Ok(true);
+                }
+                self.entries.truncate(others);
+            }
+            std::thread::sleep(sqlite::CLOCK_TICK);
+        }
+        Ok(false)
+    }
+
     /// Adds the directories above the roots and `parents`, and what the scope has without content.
     fn add_parents(&mut self, scope: &Scope, parents: &BTreeSet<PathBuf>) -> Result<()> {
         let above = scope
@@ -318,6 +381,12 @@ impl<'a> Scanner<'a> {
         } else if is_output(name) || !metadata.is_file() && !metadata.is_symlink() {
             // Logs, sockets and pipes are made by the programs that use them.
             return Ok(None);
+        } else if let Some((databases, owner)) = self.databases.as_mut().zip(sqlite::owner_of(name))
+            && self.scope.contains(&path.with_file_name(owner))
+            && sqlite::is_database(parent, owner).map_err(about(&path))?
+        {
+            databases.insert(path.with_file_name(owner));
+            return Ok(None);
         }
         let mut blob = self.known.get(&stamp(&metadata)).map(|digest| Blob {
             digest,
@@ -348,6 +417,12 @@ impl<'a> Scanner<'a> {
                 return self
                     .insert(path, &pinned, Content::Link(target), &metadata)
                     .map(|()| None);
+            } else if let Some(databases) = &mut self.databases
+                && metadata.is_file()
+                && sqlite::has_header(&file).map_err(about(&path))?
+            {
+                databases.insert(path);
+                return Ok(None);
             }
             blob = metadata
                 .is_file()

@@ -1,17 +1,19 @@
 //! What a scan of the whole server leaves out on this host, beyond the fixed list in `hosts_own.txt`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use basic_os::atomic::directory_of;
 use basic_os::host::listing::entries;
 use basic_os::host::mounts::Mounts;
 use basic_os::host::names::file_name;
 use basic_os::host::process::Process;
 use basic_os::paths::if_present;
 
-use super::{Retained, Scope};
+use super::{Retained, Scope, disk, sqlite};
 use crate::error::{Result, about};
 use crate::programs::{UNIT_DIRECTORY, is_packaged};
 use crate::system::cron;
@@ -26,6 +28,10 @@ pub(crate) struct Surroundings {
     pub(super) packaged: Files,
     /// The large files outside the app's trees that a program has open for writing, such as those of another database.
     pub(crate) in_use: BTreeSet<PathBuf>,
+    /// The SQLite files that a service has open for writing, each with that service.
+    pub(crate) open_databases: BTreeMap<PathBuf, String>,
+    /// The directories in `/proc` of the processes whose open files this agent may not see.
+    pub(super) unseen: Vec<PathBuf>,
 }
 
 impl Surroundings {
@@ -41,26 +47,60 @@ impl Surroundings {
             .excluded
             .extend(cron::hosts_own(uses_cron).map(Path::to_owned));
 
-        let mut in_use = BTreeSet::new();
+        let mut this = Self {
+            packaged,
+            ..Self::default()
+        };
         for process in Process::all() {
-            // A process that has just ended has no descriptors.
-            for descriptor in process.descriptors().unwrap_or_default() {
-                let path = &descriptor.target;
-                let is_copied =
-                    path.is_absolute() && path.to_str().is_some() && scope.contains(path);
-                if !is_copied || !process.writes_to(&descriptor) {
-                    continue;
-                }
-                if process.appends_to(&descriptor) && is_named_as_log(path) {
-                    scope.excluded.insert(path.clone());
-                } else if !scope.is_apps(path) && is_large(path)? {
-                    scope.excluded.insert(path.clone());
-                    in_use.insert(path.clone());
-                }
+            this.note_open_files(&process, scope)?;
+        }
+        Ok(this)
+    }
+
+    fn note_open_files(&mut self, process: &Process, scope: &mut Scope) -> Result<()> {
+        let listed = PathBuf::from(format!("/proc/{}/fd", process.pid));
+        let descriptors = match process.descriptors() {
+            // The process has just ended.
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                self.unseen.push(listed);
+                return Ok(());
+            }
+            descriptors => descriptors.map_err(about(&listed))?,
+        };
+        for descriptor in descriptors {
+            let path = &descriptor.target;
+            let is_copied = path.is_absolute() && path.to_str().is_some() && scope.contains(path);
+            if !is_copied || !process.writes_to(&descriptor) {
+                continue;
+            }
+            if process.appends_to(&descriptor) && is_named_as_log(path) {
+                scope.excluded.insert(path.clone());
+            } else if let Some(database) = database_of(path, scope)? {
+                // The scan checks its copy of a database.
+                self.open_databases
+                    .extend(process.unit().map(|unit| (database, unit)));
+            } else if !scope.is_apps(path) && is_large(path)? {
+                scope.excluded.insert(path.clone());
+                self.in_use.insert(path.clone());
             }
         }
-        Ok(Self { packaged, in_use })
+        Ok(())
     }
+}
+
+/// The SQLite database that a file is, or belongs to. It opens no file outside the scope, because closing one of the agent's
+/// own databases would release its locks.
+fn database_of(file: &Path, scope: &Scope) -> Result<Option<PathBuf>> {
+    let Some((directory, name)) = disk::open_directory(directory_of(file))?.zip(file.file_name())
+    else {
+        return Ok(None);
+    };
+    let name = sqlite::owner_of(name).unwrap_or(name);
+    let database = file.with_file_name(name);
+    let is_database =
+        scope.contains(&database) && sqlite::is_database(&directory, name).map_err(about(file))?;
+    Ok(is_database.then_some(database))
 }
 
 /// The paths that are no part of the server: other mounts than disks, swap files, the directories of the host's packages,

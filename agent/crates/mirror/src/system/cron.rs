@@ -33,7 +33,7 @@ const ANACRONS: [&str; 4] = [
     "/etc/cron.weekly",
     "/etc/cron.yearly",
 ];
-const UNIT: &str = "cron.service";
+pub(crate) const UNIT: &str = "cron.service";
 pub const GATE: &str =
     "# Written by basic-agent: cron starts commands only on the cluster's writer.
 account requisite pam_exec.so quiet /usr/bin/env PATH=/usr/local/bin:/usr/bin basic-agent cron-gate

@@ -3,7 +3,7 @@
 //! - `dpkg` reads what is installed, `packages` decides what to change, and `apt` does that. `repack` makes an archive of
 //!   a package that no source has.
 //! - `accounts` decides about users and groups, and `shadow` reads and changes them.
-//! - `cron` and `timers` keep the crontabs and the team's timers, which are copied as files, from running on a standby.
+//! - `cron`, `timers` and `services` keep the crontabs and the team's units, which are copied as files, from running on a standby.
 
 mod accounts;
 pub mod apt;
@@ -11,6 +11,7 @@ pub mod cron;
 pub(crate) mod dpkg;
 mod packages;
 mod repack;
+pub mod services;
 pub(crate) mod shadow;
 pub mod timers;
 
@@ -40,6 +41,8 @@ pub struct System {
     pub uses_cron: bool,
     /// The team's enabled timers.
     pub(crate) timers: timers::Timers,
+    /// The team's enabled services that keep running.
+    pub(crate) services: services::Services,
 }
 
 /// What decides which parts of this host's system are the server's.
@@ -53,6 +56,7 @@ pub(crate) struct Origin<'a> {
     pub(crate) owners: BTreeSet<&'a str>,
     pub(crate) uses_cron: bool,
     pub(crate) timers: timers::Timers,
+    pub(crate) services: services::Services,
     /// Entries such as those of `[app] dismiss`.
     pub(crate) dismissed: &'a [String],
 }
@@ -89,6 +93,7 @@ impl System {
             accounts,
             uses_cron: origin.uses_cron,
             timers: origin.timers.clone(),
+            services: origin.services.clone(),
         })
     }
 

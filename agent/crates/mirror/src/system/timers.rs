@@ -18,7 +18,12 @@ use crate::programs::UNIT_DIRECTORY;
 
 pub(crate) const ENABLED: &str = "/etc/systemd/system/timers.target.wants";
 /// systemd reads drop-ins here too. It belongs to the host, so a new gate changes no snapshot.
-const DROP_INS: &str = "/etc/systemd/system.control";
+pub(super) const DROP_INS: &str = "/etc/systemd/system.control";
+const TEAM_DIRECTORIES: [&str; 3] = [
+    UNIT_DIRECTORY,
+    "/usr/local/lib/systemd/system",
+    "/usr/lib/systemd/system",
+];
 const PREFIX: &str = "basic-agent-";
 const GATE: &str = "# Written by basic-agent: this service runs only on the cluster's writer.
 [Service]
@@ -33,7 +38,7 @@ pub(crate) fn enabled(is_teams: impl Fn(&Path) -> bool) -> Result<Timers> {
     let mut timers = Timers::new();
     for link in entries(ENABLED.as_ref()) {
         let timer = file_name(&link);
-        if timer.ends_with(".timer") && is_teams(&file_of(timer)) {
+        if timer.ends_with(".timer") && is_teams_unit(timer, &is_teams) {
             let service = run(&systemctl(&[
                 "show",
                 "--property=Unit",
@@ -42,7 +47,7 @@ pub(crate) fn enabled(is_teams: impl Fn(&Path) -> bool) -> Result<Timers> {
                 timer,
             ]))?;
             let service = service.trim();
-            if service.ends_with(".service") && is_teams(&file_of(service)) {
+            if service.ends_with(".service") && is_teams_unit(service, &is_teams) {
                 timers.insert(timer.to_owned(), service.to_owned());
             }
         }
@@ -116,13 +121,18 @@ fn drop_in(timer: &str, service: &str) -> PathBuf {
     Path::new(DROP_INS).join(format!("{service}.d/{PREFIX}{timer}.conf"))
 }
 
+/// Whether the team has written a unit. A snapshot has the files in `/usr` only if no package owns them.
+pub(super) fn is_teams_unit(unit: &str, is_teams: impl Fn(&Path) -> bool) -> bool {
+    let name = file_name_of(unit);
+    (TEAM_DIRECTORIES.iter()).any(|directory| is_teams(&Path::new(directory).join(&name)))
+}
+
 /// An instance such as `dump@shop.timer` has its template's file.
-fn file_of(unit: &str) -> PathBuf {
-    let name = match unit.split_once('@').zip(unit.rsplit_once('.')) {
+fn file_name_of(unit: &str) -> String {
+    match unit.split_once('@').zip(unit.rsplit_once('.')) {
         Some(((template, _), (_, kind))) => format!("{template}@.{kind}"),
         None => unit.to_owned(),
-    };
-    Path::new(UNIT_DIRECTORY).join(name)
+    }
 }
 
 #[cfg(test)]
@@ -131,7 +141,7 @@ mod tests {
 
     #[test]
     fn an_instance_has_the_file_of_its_template() {
-        assert!(file_of("dump@shop.db.timer").ends_with("dump@.timer"));
-        assert!(file_of("report.service").ends_with("report.service"));
+        assert_eq!(file_name_of("dump@shop.db.timer"), "dump@.timer");
+        assert_eq!(file_name_of("report.service"), "report.service");
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use basic_agent_app::command::UnitFacts;
 use basic_agent_app::compose::server::Server;
+use basic_agent_cluster::stores::directories::adopted_paths;
 use basic_agent_config::{Config, Installation};
 use basic_os::host::names;
 use basic_os::host::signals::Validity;
@@ -115,6 +116,16 @@ impl Places {
                 .collect(),
             exempted: Vec::new(),
             code: installation.code,
+        }
+    }
+
+    /// The cluster adopts paths at any time, so each scan asks anew. It blocks.
+    pub(super) fn exclude_adopted(&mut self, settings: &Config) {
+        match adopted_paths(settings) {
+            Ok(paths) => self.excluded.extend(paths),
+            Err(error) => {
+                tracing::warn!(%error, "the files in adopted paths may count as changed by hand");
+            }
         }
     }
 

@@ -161,6 +161,7 @@ impl Scans {
                 .as_ref()
                 .expect("they are recent, or were set above");
             let mut places = places.clone();
+            places.exclude_adopted(settings);
             let mut files = Validity::begin(Duration::ZERO);
             Tasks::of(&loaded).follow(&mut files);
             places.others.extend_from_slice(&images.places);

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 use basic_agent_app::compose::release::is_snapshot_outdated;
 use basic_agent_backup::restore::Recovery;
 use basic_agent_cluster::stores::databases::advice_for;
-use basic_agent_mirror::system::{cron, timers};
+use basic_agent_mirror::system::{cron, services, timers};
 use basic_agent_types::finding::Kind;
 use basic_os::program::Program;
 use basic_os::{atomic, paths};
@@ -239,6 +239,7 @@ pub(super) fn revert(
             check_redis_snapshot(data)?;
             release_data(host, data)?;
             timers::set_gates(&Default::default())?;
+            services::release()?;
             Ok(cron::remove_gate().map(done)?)
         }
         (Task::ManageData(data), Reason::Uninstall(Role::Standby)) if cron::has_gate() => {

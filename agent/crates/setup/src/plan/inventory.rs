@@ -5,14 +5,15 @@ use std::io::{IsTerminal as _, stdin};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use basic_agent_config::directory_name;
 use basic_agent_mirror::coverage::{Inspector, is_dismissed};
 use basic_agent_mirror::inspect::app::Hidden;
 use basic_agent_mirror::inventory::scan::Scan;
-use basic_agent_mirror::inventory::{self, Inventory};
+use basic_agent_mirror::inventory::{self, Adoption, Inventory};
+use basic_agent_mirror::system::apt;
 use basic_agent_types::finding::Finding;
 use basic_agent_types::inspection::{InventoryClass as Class, InventoryEntry as Entry};
 use basic_os::host::files::PathFacts as _;
-use basic_os::host::names::file_name;
 use parking_lot::Mutex;
 use toml_edit::{Array, InlineTable};
 
@@ -74,6 +75,15 @@ pub(super) fn describe(request: &Request, plan: &mut Plan, node: &NewNode) {
 }
 
 fn list(request: &Request, plan: &mut Plan, preview: Preview) {
+    if preview.inventory.lock().adoption.is_some() {
+        // The mirror copies what the plan has not chosen, so nothing is left out, and no scan has to be complete.
+        plan.found(
+            "data",
+            "whatever else the app writes",
+            "it is replicated from its first write on",
+        );
+        return list_open(plan, &preview);
+    }
     list_left_out(plan, &preview.entries);
     list_open(plan, &preview);
     for scan in plan.scans.all() {
@@ -100,6 +110,8 @@ impl Preview {
             .inventory
             .lock()
             .set_dismissed(&node.settings.dismiss);
+        let adopts = node.settings.mirror && node.settings.may_adopt_paths() && apt::is_present();
+        inspector.inventory.lock().adoption = adopts.then_some(Adoption::Watched);
         let hidden = inspector.sample().err();
         let scans = plan.scans.all();
         for scan in &scans {
@@ -167,11 +179,8 @@ fn ask(plan: &mut Plan, findings: &[Finding], output: &mut dyn Operator) -> Resu
 
 fn replicate(plan: &mut Plan, path: &Path) -> Result<()> {
     let mut named = InlineTable::from_iter(edits::directories(&plan.settings));
-    let name = Some(file_name(path).to_owned()).filter(|it| !named.contains_key(it));
-    named.insert(
-        name.unwrap_or(as_text(path)?[1..].replace('/', "-")),
-        as_text(path)?.into(),
-    );
+    let name = directory_name(as_text(path)?, |name| named.contains_key(name));
+    named.insert(name.unwrap_or_default(), as_text(path)?.into());
     plan.set("app", "directories", named);
     plan.found("directory", path.display(), "as you have replied");
     Ok(())

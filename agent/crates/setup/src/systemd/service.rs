@@ -55,6 +55,8 @@ const REDIS_SANDBOX: &str =
     "ProtectSystem=yes\nProtectHome=no\nPrivateTmp=no\nReadWritePaths=-/usr/local\n";
 /// As under cron, a job may write its log or a report anywhere, and send mail through a setgid program.
 pub(crate) const JOB_SANDBOX: &str = "ProtectSystem=yes\nProtectHome=no\nNoNewPrivileges=no\n";
+/// The agent replicates whatever the app writes to, and a sandbox changes only with a restart.
+const ADOPTION_SANDBOX: &str = "ProtectSystem=yes\nProtectHome=no\nReadWritePaths=-/usr/local\n";
 /// The engine's socket gives all of root's rights anyway. The servers' images need mounts, and the relays the
 /// containers' networks. If the agent is killed, so are the processes that hold the containers' leases.
 const COMPOSE_DROP_IN: &str = "
@@ -233,6 +235,9 @@ impl Service {
             settings.needs_writer() && (server.is_some() || settings.redis.is_some());
         if (expects_jobs || !settings.jobs.is_empty()) && user == "root" {
             drop_in += JOB_SANDBOX;
+        }
+        if settings.mirror && settings.may_adopt_paths() {
+            drop_in += ADOPTION_SANDBOX;
         }
         if settings.public.is_passthrough() {
             // It connects from the visitors' addresses. Only its helper may change the kernel's rules.

@@ -1,0 +1,72 @@
+//! The inventory's part in the adoption of written paths: which files await a decision, and which directories could hold them.
+
+use std::path::{Path, PathBuf};
+
+use basic_os::host::files::PathFacts as _;
+use basic_os::host::{listing, names};
+
+use super::{Evidence, Inventory};
+use crate::node::Obstacle;
+
+/// What the inventory rests on while the cluster adopts written paths.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Adoption {
+    /// Only writes count.
+    Watched,
+    /// The app's writes cannot be watched, so the scans' findings count too.
+    Unwatched,
+}
+
+/// Why a written file stays with the mirror.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Verdict {
+    /// The app has updated itself, or has compiled something. A rollback must be able to take that back.
+    Code,
+    /// It is data, and a failover can lose its last changes.
+    Delayed(Obstacle),
+}
+
+impl Inventory {
+    /// The written files that are neither replicated nor dismissed, and have no verdict.
+    pub(crate) fn undecided_files(&self) -> Vec<PathBuf> {
+        let sightings = self.ledger.sightings().filter(|sighting| {
+            let is_written = matches!(sighting.evidence, Evidence::Written { .. });
+            is_written || self.adoption == Some(Adoption::Unwatched)
+        });
+        let is_undecided = |file: &&PathBuf| {
+            !self.verdicts.contains_key(*file)
+                && !self.dismissed.iter().any(|above| file.starts_with(above))
+                && super::may_exist(file)
+        };
+        let files = sightings.map(|sighting| &sighting.file);
+        files.filter(is_undecided).cloned().collect()
+    }
+
+    /// The directories around a file that could be replicated whole, the best one first.
+    ///
+    /// The best one is the topmost that the app's account has made, so that it has the app's next directories too. It is not
+    /// above a cache or a log, for which responses would then wait.
+    pub(crate) fn directories_for(&self, file: &Path) -> Vec<PathBuf> {
+        let mut top = self.place_of(file);
+        if !top.is_directory() || !self.may_replicate(&top) {
+            return Vec::new();
+        }
+        let owner = |path: &Path| path.stat().map(|stat| stat.user).filter(|user| *user != 0);
+        let is_scratch = |path: &PathBuf| {
+            names::is_disposable_name(names::file_name(path)) || names::is_log(path)
+        };
+        while let Some(parent) = top.parent()
+            && owner(parent).is_some()
+            && owner(parent) == owner(&top)
+            && !listing::entries(parent).iter().any(is_scratch)
+            && self.may_replicate(parent)
+        {
+            top.pop();
+        }
+        let below = file.ancestors().take_while(|path| path.starts_with(&top));
+        let mut directories =
+            Vec::from_iter(below.filter(|path| path.is_directory()).map(Path::to_owned));
+        directories.reverse();
+        directories
+    }
+}

@@ -1,0 +1,245 @@
+//! Moves the paths that the app writes to out of the mirror and into the replicated directories, on all nodes.
+//!
+//! The mirror copies with a delay, and the directories before the response. The writer decides which paths are adopted, from
+//! the inventory's evidence, and names them in its report. Each standby then has exactly those. No list is stored elsewhere,
+//! so a path that a lost writer could not announce is adopted again at the app's next write.
+//!
+//! A path changes hands only under the turn and the store's lock. An install would otherwise put an older file into the
+//! replicated path, and a scan that closes a SQLite file would release the locks of page replication.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use basic_directories::{ADOPTED_MAX, AdoptedPath, Directories, Source};
+use basic_os::atomic::directory_of;
+use basic_os::host::mounts::Mounts;
+use rustix::fs::{Access, access};
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use super::Mirror;
+use super::report::{self, Role};
+use crate::error::{Result, about};
+use crate::{WAIT_INTERVAL, blocking};
+
+/// The mirror has programs check these files, and reloads them.
+const SETTINGS_TREE: &str = "/etc";
+/// How long a new writer waits for the files of a path that it had not heard of.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why a path is not adopted.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Obstacle {
+    /// No snapshot has the path.
+    HostsOwn,
+    Settings,
+    /// The path holds something that must not be copied with it.
+    Holds(PathBuf),
+    /// Page replication needs the writer record, and a database server has that.
+    NoPageReplication,
+    /// The agent would switch the database of another program than the app to WAL mode.
+    NotInWalMode,
+    /// An embedded store is changed in place, and would be read whole for each response.
+    OpenStore,
+    InRelease,
+    /// The directory cannot be adopted whole, and has as many adopted files as are allowed.
+    ManyFiles,
+    Name,
+    Sandbox,
+    Limit,
+    Failure(String),
+}
+
+impl Mirror {
+    /// Whether the cluster adopts the paths that the app writes to.
+    pub(crate) fn adopts(&self) -> bool {
+        self.parts.directories.is_some()
+            && self.parts.settings.borrow().config.may_adopt_paths()
+            && self.has_whole_server()
+    }
+
+    /// Whether this node decides that now. It needs the scope of a scan.
+    pub(crate) fn decides_adoptions(&self) -> bool {
+        self.adopts() && self.role() == Role::Writer && self.scope.lock().is_whole()
+    }
+
+    pub(crate) fn adopted(&self) -> Vec<AdoptedPath> {
+        let directories = self.parts.directories.iter();
+        directories.flat_map(Directories::adopted).collect()
+    }
+
+    /// The SQLite files in the adopted directories.
+    pub(crate) fn adopted_databases(&self) -> Vec<PathBuf> {
+        let directories = self.parts.directories.iter();
+        let found = directories.flat_map(|directories| directories.databases().borrow().clone());
+        found
+            .filter_map(|(name, file)| Some(AdoptedPath::from_name(&name)?.root().join(file)))
+            .collect()
+    }
+
+    /// Begins to replicate a path on all nodes, with this node's files. It blocks.
+    pub(crate) fn adopt_path(&self, path: &Path) -> Result<(), Obstacle> {
+        let adopted = self.examine(path)?;
+        let adopting = self.change_adopted(|directories| {
+            let outcome = directories.adopt(&adopted, Source::ThisNode);
+            outcome.map_err(about(path))
+        });
+        adopting.map_err(|error| Obstacle::Failure(error.to_string()))
+    }
+
+    /// Gives a path back to the mirror, on all nodes. It blocks.
+    pub(crate) fn release_path(&self, adopted: &AdoptedPath) -> Result<()> {
+        self.change_adopted(|directories| {
+            directories.release(adopted).map_err(about(adopted.path()))
+        })
+    }
+
+    /// Gives a new writer the paths that a lost one has announced only to other nodes.
+    pub(super) async fn inherit_adoptions(self: &Arc<Self>) -> Result<()> {
+        let reports = self.reports.all();
+        let names = reports.values().flat_map(|report| &report.adopted);
+        let wanted = BTreeSet::from_iter(names.cloned());
+        if wanted == self.own.borrow().adopted {
+            return Ok(());
+        }
+        // A returning node's files may be older than this one's, so the newest version of each file wins.
+        self.set_adopted(wanted, Source::ThisNode).await?;
+        if let Some(directories) = &self.parts.directories
+            && timeout(FETCH_TIMEOUT, directories.fetch_adopted())
+                .await
+                .is_err()
+        {
+            warn!("the app starts before the files of its adopted paths have arrived");
+        }
+        Ok(())
+    }
+
+    /// Keeps a standby's adopted paths equal to the writer's. Never returns.
+    pub(super) async fn keep_following_adoptions(self: &Arc<Self>) {
+        let Some(directories) = &self.parts.directories else {
+            return std::future::pending().await;
+        };
+        let mut settings = self.parts.settings.clone();
+        let differing = || {
+            let reports = self.reports.all();
+            let (_, writer) = report::writer(&reports).filter(|_| self.role() != Role::Writer)?;
+            (writer.adopted != self.own.borrow().adopted).then(|| writer.adopted.clone())
+        };
+        loop {
+            directories.set_dismissed(settings.borrow_and_update().config.dismissed_paths());
+            if let Some(wanted) = differing()
+                && let Err(error) = self.set_adopted(wanted, Source::Peers).await
+            {
+                // The writer reports the node that lacks a path.
+                warn!(%error, "cannot follow the writer's adopted paths");
+                sleep(5 * WAIT_INTERVAL).await;
+            }
+            tokio::select! {
+                () = self.until(|| differing().is_some()) => {}
+                Ok(()) = settings.changed() => {}
+            }
+        }
+    }
+
+    /// Releases the other paths. One that fails does not stop the rest.
+    async fn set_adopted(self: &Arc<Self>, names: BTreeSet<String>, source: Source) -> Result<()> {
+        let this = self.clone();
+        let wanted = Vec::from_iter(names.iter().filter_map(|name| AdoptedPath::from_name(name)));
+        let change = move |this: &Self, directories: &Directories| {
+            // This node may have become the writer while it waited for its turn.
+            if source == Source::Peers && this.role() == Role::Writer {
+                return Ok(());
+            }
+            let mut outcome = Ok(());
+            for path in directories.adopted() {
+                if !wanted.contains(&path) {
+                    outcome = outcome.and(directories.release(&path).map_err(about(path.path())));
+                }
+            }
+            for path in &wanted {
+                outcome = outcome.and(directories.adopt(path, source).map_err(about(path.path())));
+            }
+            outcome
+        };
+        blocking(move || this.change_adopted(|directories| change(&this, directories))).await
+    }
+
+    /// It blocks.
+    fn change_adopted(&self, change: impl FnOnce(&Directories) -> Result<()>) -> Result<()> {
+        let Some(directories) = &self.parts.directories else {
+            return Ok(());
+        };
+        let _turn = self.turn.blocking_lock();
+        let _lock = self.store.lock()?;
+        let outcome = change(directories);
+        self.update(|own| own.adopted = names(directories));
+        self.note_change();
+        outcome
+    }
+
+    fn examine(&self, path: &Path) -> Result<AdoptedPath, Obstacle> {
+        let scope = self.scope.lock().clone();
+        let dismissed = self.parts.settings.borrow().config.dismissed_paths();
+        let mounts = Mounts::read().map_err(|error| Obstacle::Failure(error.to_string()))?;
+        // These are other stores, and file systems that are not the server's or that a rename cannot reach.
+        let mut foreign = scope.excluded.iter().chain(&mounts.points).filter(|other| {
+            other.starts_with(path)
+                && *other != path
+                && other.is_dir()
+                && !dismissed.contains(other)
+        });
+        if path.starts_with(SETTINGS_TREE) {
+            return Err(Obstacle::Settings);
+        } else if !scope.contains(path) && !self.in_use.lock().contains(path) {
+            return Err(Obstacle::HostsOwn);
+        } else if let Some(other) = foreign.next() {
+            return Err(Obstacle::Holds(other.clone()));
+        } else if self.adopted().len() >= ADOPTED_MAX {
+            return Err(Obstacle::Limit);
+        }
+        // The agent's sandbox has mount points that the host lacks, and a rename does not cross those either.
+        let is_mount_point = mounts.points.iter().any(|point| point == path) && path.is_dir();
+        let adopted = AdoptedPath::new(path, is_mount_point).ok_or(Obstacle::Name)?;
+        let root = if is_mount_point {
+            path
+        } else {
+            directory_of(path)
+        };
+        access(root, Access::WRITE_OK).map_err(|_| Obstacle::Sandbox)?;
+        Ok(adopted)
+    }
+}
+
+pub(super) fn names(directories: &Directories) -> BTreeSet<String> {
+    directories
+        .adopted()
+        .iter()
+        .map(AdoptedPath::name)
+        .collect()
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::HostsOwn => f.write_str("it belongs to the host"),
+            Self::Settings => f.write_str("it is among the server's settings"),
+            Self::Holds(other) => write!(f, "it holds {}", other.display()),
+            Self::NoPageReplication => {
+                f.write_str("SQLite files cannot be replicated beside a database server")
+            }
+            Self::NotInWalMode => f.write_str("its program does not use SQLite's WAL mode"),
+            Self::OpenStore => f.write_str("it is a store that the app keeps open"),
+            Self::InRelease => f.write_str("it is inside one release"),
+            Self::ManyFiles => {
+                f.write_str("it is one of many files in a directory that has other contents too")
+            }
+            Self::Name => f.write_str("its path is too long, has a colon, or is not UTF-8"),
+            Self::Sandbox => f.write_str("the agent's unit may not write there"),
+            Self::Limit => write!(f, "{ADOPTED_MAX} paths are adopted already"),
+            Self::Failure(cause) => f.write_str(cause),
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Lets the team's own services run on the writer, and nowhere else.
+//!
+//! Such a service is enabled on every host, and a drop-in lets it start only while a flag says that the host is the writer.
+//! The agent sets that flag, and starts and stops the services with it. The drop-ins are also the record of which services the
+//! mirror has enabled.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use basic_os::atomic::directory_of;
+use basic_os::host::listing::{entries, matching};
+use basic_os::host::names::file_name;
+use basic_os::paths::{self, if_present};
+use basic_os::unit::systemctl;
+
+use super::timers::{DROP_INS, is_teams_unit};
+use crate::error::{Result, about, run};
+
+const TARGET: &str = "multi-user.target";
+pub(crate) const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants";
+/// A boot removes it.
+const FLAG: &str = "/run/basic-agent-writer";
+const DROP_IN: &str = "basic-agent-writer.conf";
+
+pub(crate) type Services = BTreeSet<String>;
+
+/// The team's enabled services that have a running process, or are `known` from an earlier snapshot. A unit that only acts at
+/// boot prepares its own host, as with a firewall. `is_teams` gets the path of a unit's file.
+pub(crate) fn enabled(is_teams: impl Fn(&Path) -> bool, known: &Services) -> Result<Services> {
+    let mut services = Services::new();
+    for link in entries(ENABLED.as_ref()) {
+        let unit = file_name(&link);
+        if unit.ends_with(".service")
+            && is_teams_unit(unit, &is_teams)
+            && (known.contains(unit) || property(unit, "SubState")? == "running")
+        {
+            services.insert(unit.to_owned());
+        }
+    }
+    Ok(services)
+}
+
+/// The services that have the drop-in on this host.
+pub fn gated() -> BTreeSet<String> {
+    let pattern = Path::new(DROP_INS).join(format!("*.service.d/{DROP_IN}"));
+    let named = |path: &PathBuf| Some(file_name(path.parent()?).strip_suffix(".d")?.to_owned());
+    matching(&pattern).iter().filter_map(named).collect()
+}
+
+/// A standby's side, once it has the units' files: has exactly these of the team's services enabled.
+pub(crate) fn follow(wanted: &Services) -> Result<()> {
+    for unit in gated().difference(wanted) {
+        // `systemctl disable` fails for a unit whose file is gone.
+        let link = Path::new(ENABLED).join(unit);
+        if_present(fs::remove_file(&link)).map_err(about(&link))?;
+    }
+    set_gates(wanted)?;
+    for unit in wanted {
+        if !Path::new(ENABLED).join(unit).is_symlink() {
+            run(&systemctl(&["add-wants", "--", TARGET, unit]))?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives the drop-in to exactly these services.
+pub(crate) fn set_gates(wanted: &Services) -> Result<()> {
+    let present = gated();
+    if present == *wanted {
+        return Ok(());
+    }
+    // An agent that is stopped can no longer stop them, although another host becomes the writer.
+    let text = format!(
+        "# Written by basic-agent: this service runs only on the cluster's writer.\n[Unit]\nConditionPathExists={FLAG}\nPartOf=basic-agent.service\n"
+    );
+    for path in wanted.difference(&present).map(|unit| drop_in(unit)) {
+        paths::create_dir_all(directory_of(&path), 0o755)
+            .and_then(|()| paths::write(&path, &text, 0o644))
+            .map_err(about(&path))?;
+    }
+    for path in present.difference(wanted).map(|unit| drop_in(unit)) {
+        fs::remove_file(&path).map_err(about(&path))?;
+    }
+    run(&systemctl(&["daemon-reload"])).map(drop)
+}
+
+pub(crate) fn has_flag() -> bool {
+    Path::new(FLAG).exists()
+}
+
+/// Starts the services on the writer, and stops them on any other host. It does not wait for them.
+pub(crate) fn place(is_writer: bool) -> Result<()> {
+    if is_writer {
+        paths::write(FLAG, "", 0o644).map_err(about(FLAG))?;
+        return control("start", &gated());
+    }
+    if_present(fs::remove_file(FLAG)).map_err(about(FLAG))?;
+    control("stop", &gated())
+}
+
+/// Makes the services ordinary ones again, and starts them. They have stopped with the agent.
+pub fn release() -> Result<()> {
+    let services = gated();
+    set_gates(&Services::new())?;
+    if_present(fs::remove_file(FLAG)).map_err(about(FLAG))?;
+    control("start", &services)
+}
+
+/// A unit that is masked, or whose file is gone, must not keep the others from following.
+fn control(verb: &str, services: &Services) -> Result<()> {
+    for unit in services {
+        if property(unit, "LoadState")? == "loaded" {
+            run(&systemctl(&[verb, "--no-block", "--", unit]))?;
+        }
+    }
+    Ok(())
+}
+
+fn property(unit: &str, name: &str) -> Result<String> {
+    let value = run(&systemctl(&[
+        "show",
+        "--value",
+        "--property",
+        name,
+        "--",
+        unit,
+    ]))?;
+    Ok(value.trim().to_owned())
+}
+
+fn drop_in(unit: &str) -> PathBuf {
+    Path::new(DROP_INS).join(format!("{unit}.d/{DROP_IN}"))
+}

@@ -1,0 +1,75 @@
+"""An app that writes wherever a request tells it to, and the requests for it."""
+
+import json
+
+from harness.steps.systemd import report, set_up
+from harness.support import parallel, wait
+from mirror.servers import STORAGE, setup
+
+APP = """import http.server, os, pathlib, sqlite3
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self, text="well"):
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(text)))
+        self.end_headers()
+        self.wfile.write(text.encode())
+    def do_PUT(self):
+        path = pathlib.Path(self.path)
+        text = self.rfile.read(int(self.headers["Content-Length"])).decode()
+        path.parent.mkdir(parents=True, exist_ok=True)
+        if path.suffix == ".db":
+            database = sqlite3.connect(path, timeout=20, isolation_level=None)
+            database.execute("create table if not exists notes (text)")
+            database.execute("insert into notes values (?)", [text])
+            database.close()
+        else:
+            path.with_suffix(".part").write_text(text)
+            os.replace(path.with_suffix(".part"), path)
+        self.do_GET("stored")
+http.server.ThreadingHTTPServer(("127.0.0.1", 8080), Handler).serve_forever()
+"""
+UNIT = """[Service]
+User=shop
+WorkingDirectory=/srv/shop
+ExecStart=/usr/bin/python3 /srv/shop/shop.py
+[Install]
+WantedBy=multi-user.target
+"""
+READ_NOTES = """import json, sqlite3, sys
+database = sqlite3.connect(sys.argv[1])
+assert database.execute("pragma integrity_check").fetchall() == [("ok",)]
+print(json.dumps([text for (text,) in database.execute("select text from notes")]))
+"""
+
+
+def install(host):
+    host.write("/srv/shop/shop.py", APP)
+    host.write("/etc/systemd/system/shop.service", UNIT)
+    host.sh("useradd -r shop; systemctl enable --now shop")
+    wait(host.sh, "curl -fsS http://127.0.0.1:8080/")
+
+
+def cluster(hosts, flags="--database none"):
+    first, *others = hosts
+    flags += f" --app http://127.0.0.1:8080 --set 'app.dismiss=[\"{STORAGE}\"]'"
+    token = set_up(first, setup(first, flags))
+    parallel(lambda host: set_up(host, setup(host, token=token)), others)
+
+
+def store(host, path, text):
+    """Returns whether the response says that another node has it."""
+    said = host.sh(f"curl -fsSi --max-time 30 -X PUT -d {text} http://127.0.0.1:9402{path}")
+    return "pending" not in said
+
+
+def adopted(host):
+    """The paths that the host replicates."""
+    nodes = report(host, "directories status")["nodes"]
+    # A recovered host is alone, and its node has another name.
+    [own] = [it for it in nodes if it["node"] == host.name or len(nodes) == 1]
+    return {directory["path"] for directory in own["directories"]}
+
+
+def notes(host, path):
+    host.write("/run/read_notes.py", READ_NOTES)
+    return json.loads(host.sh(f"runuser -u shop -- python3 /run/read_notes.py {path}"))

@@ -1,0 +1,112 @@
+"""What the app writes after the set-up is replicated, and what the team starts follows the writer."""
+
+from harness.steps.systemd import is_active, wait_writer
+from harness.support import holds, wait
+from mirror import scribe
+from mirror.servers import findings, wait_settled
+
+# Each file with the path that the cluster adopts for it.
+WRITTEN = {
+    "/data/scans/2027/01/first.txt": "/data/scans",
+    "/data/tmp-orders/first.txt": "/data/tmp-orders",
+    "/srv/shop/state.json": "/srv/shop/state.json",
+    "/var/www/book/data/site.db": "/var/www/book/data",
+}
+WORKER = """[Service]
+User=shop
+ExecStart=/usr/bin/sleep infinity
+[Install]
+WantedBy=multi-user.target
+"""
+NIGHTLY = """[Service]
+User=shop
+ExecStart=python3 -c "import sqlite3, time; \\
+    notes = sqlite3.connect('/var/www/book/data/site.db'); \\
+    notes.execute('select * from notes').fetchall(); time.sleep(600)"
+ExecStartPost=sh -c "until ls -l /proc/$MAINPID/fd | grep -q wal; do sleep 0.1; done"
+"""
+NIGHTLY_TIMER = "[Timer]\nOnCalendar=2099-01-01\n[Install]\nWantedBy=timers.target\n"
+
+
+def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts):
+    first, *others = everything = hosts(3)
+    scribe.install(first)
+    scribe.cluster(everything)
+    first.write("/etc/systemd/system/worker.service", WORKER)
+    first.sh("""install -d -o shop -m 750 /data/scans /data/tmp-orders /var/www/book/data
+        echo old >/data/scans/old.txt; echo deleted >/data/scans/deleted.txt
+        chown shop: /srv/shop; systemctl enable --now worker""")
+    for host in others:
+        wait(host.sh, "cat /data/scans/deleted.txt; systemctl is-enabled worker")
+        # The job is skipped, or cancelled by the agent's first stop.
+        host.sh("systemctl start worker || true")
+        assert not is_active(host, "worker")
+    agent = first.sh("systemctl show -P MainPID basic-agent shop worker")
+
+    first.sh("rm /data/scans/deleted.txt")
+    for file in [*WRITTEN, "/srv/shop/plugin.py"]:
+        scribe.store(first, file, "first")
+    for host in everything:
+        wait(lambda host=host: scribe.adopted(host) == set(WRITTEN.values()))
+    for file in WRITTEN:
+        wait(scribe.store, first, file, "second")
+    for host in others:
+        wait(host.sh, "cat /srv/shop/plugin.py")
+    wait_settled(everything)
+    assert "can lose the data" not in first.sh("basic-agent status")
+    assert first.sh("systemctl show -P MainPID basic-agent shop worker") == agent
+
+    files = [*WRITTEN, "/data/scans/2028/01/new.txt"]
+    assert all([scribe.store(first, file, "last") for file in files])
+    first.destroy()
+    writer = wait_writer(others, "shop")
+    [standby] = set(others) - {writer}
+    notes = scribe.notes(writer, "/var/www/book/data/site.db")
+    assert (notes[0], notes[-1]) == ("first", "last")
+    for host in others:
+        for file in set(files) - {"/var/www/book/data/site.db"}:
+            assert host.sh(f"cat {file}") == "last"
+        assert host.sh("ls /data/scans").split() == ["2027", "2028", "old.txt"]
+        assert host.sh("stat -c %U:%a /data/scans /data/scans/old.txt").split() == [
+            "shop:750",
+            "root:644",
+        ]
+    wait(is_active, writer, "worker")
+    assert not is_active(standby, "worker")
+
+    # The lost host has missed a path, and the operator gives another one up.
+    writer.sh("install -d -o shop /data/later")
+    scribe.store(writer, "/data/later/1.txt", "later")
+    wait(lambda: "/data/later" in scribe.adopted(standby))
+    first.boot()
+    wait(first.sh, "grep later /data/later/1.txt")
+    # A writer that has crashed may have had further commits.
+    wait(first.sh, "rm /var/www/book/data/site.db.saved-*")
+    wait_settled(everything)
+    assert not is_active(first, "worker")
+    writer.sh("basic-agent configure --add app.dismiss=/data/tmp-orders --yes")
+    for host in everything:
+        wait(lambda host=host: "/data/tmp-orders" not in scribe.adopted(host))
+    scribe.store(writer, "/data/tmp-orders/local.txt", "local")
+    writer.write("/etc/systemd/system/nightly.service", NIGHTLY)
+    writer.write("/etc/systemd/system/nightly.timer", NIGHTLY_TIMER)
+    writer.sh("systemctl enable --now nightly.timer")
+    wait(writer.sh, "systemctl cat nightly | grep cron-gate")
+    writer.sh("systemctl start nightly")
+    assert "would lose its further commits" in writer.sh(
+        f"! basic-agent handover {first.name} 2>&1"
+    )
+    writer.sh(f"systemctl stop nightly; basic-agent handover {first.name}")
+    wait(lambda: [is_active(host, "worker") for host in (first, writer)] == [True, False])
+    assert scribe.store(first, "/var/www/book/data/site.db", "back")
+    assert scribe.notes(first, "/var/www/book/data/site.db") == [*notes, "back"]
+    first.sh("! test -e /data/tmp-orders/local.txt")
+    wait_settled(everything)
+
+    # The mirror copies the server's settings with a delay, so a failover can lose this file.
+    first.sh("install -d -o shop /etc/shop")
+    scribe.store(first, "/etc/shop/license.txt", "paid")
+    wait(lambda: "can lose its last changes" in findings(first, "state-not-replicated"))
+    line = f"may fail, but that can lose the data in /etc/shop on {first.name}"
+    wait(lambda: line in standby.sh("basic-agent status").splitlines()[0])
+    holds(lambda: "/etc/shop" not in scribe.adopted(first), 1)
