@@ -194,6 +194,9 @@ impl Config {
     }
 }
 
+/// Chooses among SQLite files by their names.
+pub type NameFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
+
 /// One node's server and relay. Clones share both.
 #[derive(Clone)]
 pub struct Primary(Arc<Shared>);
@@ -351,6 +354,12 @@ impl Primary {
             view.app_runs = runs && view.access().permits_processes;
             view.app_runs
         })
+    }
+
+    /// Names the files that are no longer replicated, although they exist. The standbys move their copies to the trash. A change
+    /// of the result takes effect when the file leaves [`Primary::set_sqlite_files`].
+    pub fn set_sqlite_filter(&self, is_dismissed: NameFilter) {
+        self.0.store.is_dismissed.get_or_init(|| is_dismissed);
     }
 
     /// Sets the SQLite files in the app's directories, each as a directory's name, a slash and a path.

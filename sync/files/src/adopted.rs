@@ -230,9 +230,49 @@ impl Directories {
         Ok(())
     }
 
-    /// Leaves these paths alone where they lie in an adopted directory.
+    /// Leaves these paths alone where they lie in an adopted directory. Blocks.
     pub fn set_dismissed(&self, paths: Vec<PathBuf>) {
-        *self.0.dismissed.write() = paths;
+        let before = std::mem::replace(&mut *self.0.dismissed.write(), paths.clone());
+        if before == paths {
+            return;
+        }
+        let restored = Vec::from_iter(before.iter().filter(|path| !paths.contains(path)));
+        for tree in self.trees().iter() {
+            if let Some(adoption) = &tree.adoption
+                && restored.iter().any(|path| adoption.path.overlaps(path))
+            {
+                // This node has skipped its own files there, and those of its peers.
+                tree.watcher.touch(b"", true);
+                tree.rewind(&mut tree.index());
+            }
+        }
+        self.0.databases.send_modify(|_| {});
+    }
+
+    /// Whether a SQLite file of an adopted path is dismissed. Its name is that of the tree, a slash and a path.
+    pub fn is_dismissed(&self, database: &str) -> bool {
+        let path = database
+            .split_once('/')
+            .and_then(|(name, file)| Some(AdoptedPath::from_name(name)?.root.join(file)));
+        let dismissed = self.0.dismissed.read();
+        path.is_some_and(|path| dismissed.iter().any(|above| path.starts_with(above)))
+    }
+
+    /// A path that this node has adopted, and that no live node has caught up with yet.
+    pub fn uncopied_adoption(&self) -> Option<PathBuf> {
+        let members = self.0.members.borrow().clone();
+        let trees = self.trees();
+        let is_uncopied =
+            |tree: &&Arc<Tree>| tree.outcome_while_new(&members) == Some(Outcome::Pending);
+        Some(
+            trees
+                .iter()
+                .find(is_uncopied)?
+                .adoption
+                .as_ref()?
+                .path
+                .path(),
+        )
     }
 
     /// Returns once this node has the files that the live nodes have at the adopted paths.
@@ -274,7 +314,7 @@ impl Directories {
             return;
         };
         let added = Added::new(self.clone(), tree.clone());
-        let is_source = adoption.source == Some(Source::ThisNode);
+        let is_source = tree.is_source();
         added.begin(if is_source {
             OwnFiles::All
         } else {
@@ -302,7 +342,12 @@ impl Directories {
                 warn!(%error, directory = tree.name, "cannot settle the adopted path; retrying");
             }
             if !added.is_settled() {
-                added.wait();
+                // The node that has the right files is the better writer, for as long as it runs.
+                if tree.addition.is_writer() {
+                    added.wait();
+                } else {
+                    added.yield_role();
+                }
                 sleep(SETTLE_INTERVAL).await;
             }
         }
@@ -333,6 +378,11 @@ impl Directories {
 }
 
 impl Tree {
+    /// Whether this node has adopted the path with its own files, and so lacks none while it scans them.
+    pub(crate) fn is_source(&self) -> bool {
+        (self.adoption.as_ref()).is_some_and(|adoption| adoption.source == Some(Source::ThisNode))
+    }
+
     /// The outcome for a response that must not wait, because no other node has caught up with this new tree yet.
     pub(crate) fn outcome_while_new(&self, members: &Members) -> Option<Outcome> {
         let adoption = self.adoption.as_ref()?;

@@ -45,7 +45,8 @@ impl Directories {
         self.is_behind()
             || self.trees().iter().any(|tree| {
                 let kinds = [ProblemKind::Full, ProblemKind::Unavailable];
-                kinds.iter().any(|kind| tree.has_problem(*kind)) || tree.addition.lacks_files()
+                kinds.iter().any(|kind| tree.has_problem(*kind))
+                    || tree.addition.lacks_files() && !tree.is_source()
             })
     }
 

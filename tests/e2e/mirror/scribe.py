@@ -35,6 +35,12 @@ ExecStart=/usr/bin/python3 /srv/shop/shop.py
 [Install]
 WantedBy=multi-user.target
 """
+WORKER = """[Service]
+User=shop
+ExecStart=/usr/bin/sleep infinity
+[Install]
+WantedBy=multi-user.target
+"""
 READ_NOTES = """import json, sqlite3, sys
 database = sqlite3.connect(sys.argv[1])
 assert database.execute("pragma integrity_check").fetchall() == [("ok",)]

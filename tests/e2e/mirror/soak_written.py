@@ -21,6 +21,8 @@ for number in range(100_000):
 def test_adopted_paths_come_back_from_the_backups(hosts, way):
     first, new = hosts(2)
     scribe.install(first)
+    first.write("/etc/systemd/system/worker.service", scribe.WORKER)
+    first.sh("systemctl enable --now worker")
     first.sh(f"mkdir {STORAGE}/backups; umask 077; openssl rand -hex 32 >/etc/backup.key")
     new.write("/etc/recovery.key", first.sh("cat /etc/backup.key"))
     new.sh("chmod 600 /etc/recovery.key")
@@ -61,6 +63,7 @@ def test_adopted_paths_come_back_from_the_backups(hosts, way):
     assert scribe.notes(new, DATABASE) == [*expected, "recovered"]
     assert new.sh("cat /data/scans/old.txt /data/scans/1.txt").split() == ["old", expected[-1]]
     assert new.sh("stat -c %U /data/scans /data/scans/1.txt").split() == ["shop", "shop"]
+    wait(is_active, new, "worker")
     assert scribe.adopted(new) == {"/data/scans", "/var/www/book/data"}
 
 
@@ -104,8 +107,7 @@ def test_sqlite_beside_a_database_server_is_copied_whole_and_reported(hosts):
 def test_a_later_redis_is_reported_and_a_service_outlives_the_agent(hosts):
     [first] = hosts(1)
     scribe.install(first)
-    unit = "[Service]\nExecStart=sleep infinity\n[Install]\nWantedBy=multi-user.target\n"
-    first.write("/etc/systemd/system/worker.service", unit)
+    first.write("/etc/systemd/system/worker.service", scribe.WORKER)
     first.sh("systemctl enable --now worker")
     scribe.cluster([first], "--database none --set redis.url=none")
     wait(first.sh, "systemctl cat worker | grep basic-agent-writer")

@@ -1,4 +1,4 @@
-"""What the app writes after the set-up is replicated, and what the team starts follows the writer."""
+"""What the app writes later is replicated, and what the team starts follows the writer."""
 
 from harness.steps.systemd import is_active, wait_writer
 from harness.support import holds, wait
@@ -12,12 +12,6 @@ WRITTEN = {
     "/srv/shop/state.json": "/srv/shop/state.json",
     "/var/www/book/data/site.db": "/var/www/book/data",
 }
-WORKER = """[Service]
-User=shop
-ExecStart=/usr/bin/sleep infinity
-[Install]
-WantedBy=multi-user.target
-"""
 NIGHTLY = """[Service]
 User=shop
 ExecStart=python3 -c "import sqlite3, time; \\
@@ -32,7 +26,7 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
     first, *others = everything = hosts(3)
     scribe.install(first)
     scribe.cluster(everything)
-    first.write("/etc/systemd/system/worker.service", WORKER)
+    first.write("/etc/systemd/system/worker.service", scribe.WORKER)
     first.sh("""install -d -o shop -m 750 /data/scans /data/tmp-orders /var/www/book/data
         echo old >/data/scans/old.txt; echo deleted >/data/scans/deleted.txt
         chown shop: /srv/shop; systemctl enable --now worker""")

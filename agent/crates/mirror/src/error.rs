@@ -98,6 +98,8 @@ pub enum Error {
     Behind { node: String, cause: String },
     #[error("{process}, which cron or a timer has started, still uses {}, and would lose its further commits", database.display())]
     CommandWrites { process: String, database: PathBuf },
+    #[error("no standby has caught up with {} yet, which the app has begun to write to", .0.display())]
+    Adopting(PathBuf),
     /// One of the above, from the helper's process.
     #[error("{0}")]
     Helper(String),

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::Bound;
 use std::path::{Component, Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, RwLock, RwLockWriteGuard};
@@ -42,6 +42,8 @@ pub(super) struct Remembered {
 }
 
 pub(crate) struct Store {
+    /// See [`crate::Primary::set_sqlite_filter`].
+    pub(crate) is_dismissed: OnceLock<crate::NameFilter>,
     config: Arc<Config>,
     /// Readers of the files hold it shared, and a standby's update holds it alone.
     access: RwLock<()>,
@@ -106,6 +108,7 @@ impl Store {
     pub(crate) fn new(config: Arc<Config>) -> Self {
         Self {
             activity: Activity::new(config.has_files()),
+            is_dismissed: OnceLock::new(),
             syncing: Mutex::default(),
             config,
             access: RwLock::default(),
@@ -384,6 +387,7 @@ impl Store {
         let was_open = state.opened.as_deref() == Some(found);
         if !was_open {
             self.activity.request_pass();
+            self.drop_superseded(state, found);
         }
         let due = self.activity.begin();
         let mut names = due.names;
@@ -417,6 +421,41 @@ impl Store {
             sequence: state.sequence,
             pass: self.activity.end(),
         })
+    }
+
+    /// Stops replicating the files that are dismissed, and those that were found under another name. An adopted path gets
+    /// that when a directory of the settings takes its place.
+    fn drop_superseded(&self, state: &mut State, found: &[String]) {
+        let listed = BTreeSet::from_iter(found);
+        let is_superseded = |name: &String| {
+            let has_same_path = |other: &String| self.is_same_file(name, other);
+            name != MAIN
+                && !listed.contains(name)
+                && (self
+                    .is_dismissed
+                    .get()
+                    .is_some_and(|is_dismissed| is_dismissed(name))
+                    || found.iter().any(has_same_path))
+        };
+        let names = state
+            .files
+            .keys()
+            .filter(|name| state.is_leading && is_superseded(name));
+        for name in Vec::from_iter(names.cloned()) {
+            state.files.remove(&name);
+            state.unsynced.remove(&name);
+            state.replaced.remove(&name);
+            self.open.lock().remove(&name);
+            state.forget_names();
+            state.sequence += 1;
+            self.changed.notify_all();
+        }
+    }
+
+    pub(super) fn is_same_file(&self, one: &str, other: &str) -> bool {
+        let has_same_end = one.rsplit('/').next() == other.rsplit('/').next();
+        has_same_end
+            && matches!((self.path(one), self.path(other)), (Ok(one), Ok(other)) if one == other)
     }
 
     fn capture_files(

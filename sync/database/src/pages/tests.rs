@@ -407,3 +407,33 @@ fn a_response_needs_a_capture_only_after_a_change() {
     assert!(!writer.is_open(&found[0]));
     assert_eq!(writer.activity.covering_pass(), pass + 1, "it has no watch");
 }
+
+#[test]
+fn a_file_is_replicated_under_its_newest_name_only_and_not_once_it_is_dismissed() {
+    let homes = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [writer, standby] = homes.each_ref().map(|home| {
+        let data = home.path().join("data");
+        std::fs::create_dir(&data).unwrap();
+        let mut config = Config::new("n", None, home.path().join("state"));
+        config.directories = ["old", "new"]
+            .map(|name| (name.to_owned(), data.clone()))
+            .into();
+        Store::new(Arc::new(config))
+    });
+    let [original, copy] = homes.each_ref().map(|home| home.path().join("data/a.db"));
+    execute(&original, SCHEMA);
+    writer.lead().unwrap();
+    for (count, name) in [(1, "old/a.db"), (2, "new/a.db")] {
+        execute(&original, "INSERT INTO t VALUES (NULL, 'row')");
+        replicate_found(&writer, &standby, &[name.to_owned()], || false);
+        assert_eq!(*standby.names(), [name]);
+        assert_eq!(rows(&copy), count);
+    }
+    // A file that is merely not found yet stays, as while the directories are scanned after a start.
+    replicate_found(&writer, &standby, &[], || false);
+    assert!(copy.exists());
+    writer.is_dismissed.get_or_init(|| Box::new(|_| true));
+    replicate_found(&writer, &standby, &["new/other.db".to_owned()], || false);
+    assert!(standby.names().is_empty() && !copy.exists());
+    assert_eq!(rows(&original), 2);
+}

@@ -165,7 +165,11 @@ pub(super) fn receive(
         if let Some((names, _)) = listing {
             for deleted in store.names().iter().filter(|name| !names.contains(*name)) {
                 copies.remove(deleted);
-                retire(store, deleted).map_err(store.about(deleted))?;
+                if names.iter().any(|name| store.is_same_file(name, deleted)) {
+                    let _ = store.digest(deleted).forget();
+                } else {
+                    retire(store, deleted).map_err(store.about(deleted))?;
+                }
             }
             store.set(store.sequence(), names);
             receipt.note_all(store);

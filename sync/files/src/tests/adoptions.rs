@@ -107,13 +107,30 @@ async fn no_response_fails_or_waits_for_nodes_that_have_not_adopted_the_path() {
     write(&cluster.at(0, "/data/1"), "1").unwrap();
     let source = cluster.node(0);
     source.adopt(&adopted("/data"), Source::ThisNode).unwrap();
-    until("it is settled", || source.trees()[1].addition.is_settled()).await;
+    source.trees()[1].addition.settled().await;
+    assert_eq!(source.uncopied_adoption(), Some("/data".into()));
     assert_eq!(cluster.store(0, "/data/2", "2").await, Outcome::Pending);
     assert!(!source.is_behind() && !source.lacks_files());
     assert!(source.status()[1].problems.is_empty());
     cluster.adopt("/data").await;
     assert_eq!(cluster.text(1, "/data/2").unwrap(), "2");
     assert_eq!(cluster.store(0, "/data/3", "3").await, Outcome::Replicated);
+    assert_eq!(source.uncopied_adoption(), None);
+}
+
+#[tokio::test]
+async fn the_source_stays_the_best_writer_during_a_long_first_scan() {
+    let cluster = Cluster::start(2).await;
+    write(&cluster.at(0, "/data/1"), "1").unwrap();
+    let [source, standby] = [0, 1].map(|node| cluster.node(node));
+    source.adopt(&adopted("/data"), Source::ThisNode).unwrap();
+    let tree = source.trees()[1].clone();
+    tree.addition.settled().await;
+    // This is the stage in which it scans.
+    crate::Added::new(source.clone(), tree).expect_files();
+    assert!(!source.lacks_files());
+    standby.adopt(&adopted("/data"), Source::Peers).unwrap();
+    until("the standby ranks lower", || standby.lacks_files()).await;
 }
 
 #[tokio::test]
@@ -140,6 +157,16 @@ async fn a_released_or_dismissed_path_keeps_its_files_and_stays_local() {
     let outcome = cluster.store(0, "/data/thumbnails/1", "").await;
     assert_eq!(outcome, Outcome::Replicated);
     assert!(!cluster.at(1, "/data/thumbnails").exists());
+
+    assert!(
+        source.is_dismissed(":data/data/thumbnails/a.db")
+            && !source.is_dismissed(":data/data/a.db")
+    );
+    source.set_dismissed(Vec::new());
+    until("it is copied after all", || {
+        cluster.at(1, "/data/thumbnails/1").exists()
+    })
+    .await;
 
     for node in [0, 1] {
         cluster.node(node).release(&adopted("/data")).unwrap();

@@ -32,7 +32,11 @@ const SERVING_LAG_MAX: Duration = Duration::from_secs(3);
 /// The settings; `None` on a node that has no directories, and can adopt none.
 pub fn settings(settings: &Config) -> Option<basic_directories::Config> {
     let directories = &settings.directories;
-    if directories.paths.is_empty() && !settings.may_adopt_paths() || settings.node.is_witness() {
+    // Paths stay adopted when the mirror is turned off.
+    let has_some = || adopted_paths(settings).is_ok_and(|paths| !paths.is_empty());
+    if directories.paths.is_empty() && !settings.may_adopt_paths() && !has_some()
+        || settings.node.is_witness()
+    {
         return None;
     }
     let mut own = basic_directories::Config::new(directories.paths.clone(), state_dir(settings));

@@ -209,12 +209,15 @@ impl OpenedPrimary {
 
 /// Passes on the SQLite files that the directories leave to page replication. Never returns.
 pub async fn follow_sqlite_files(primary: Primary, directories: Directories) {
+    let filter = directories.clone();
+    primary.set_sqlite_filter(Box::new(move |name| filter.is_dismissed(name)));
     let mut found = directories.databases();
     loop {
         let files = found.borrow_and_update().clone();
         let names = files
             .iter()
             .map(|(directory, path)| format!("{directory}/{}", path.display()));
+        let names = names.filter(|name| !directories.is_dismissed(name));
         primary.set_sqlite_files(names.collect());
         if found.changed().await.is_err() {
             return std::future::pending().await;

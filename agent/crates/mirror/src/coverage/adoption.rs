@@ -187,6 +187,7 @@ impl Adopter {
         let dismissed = settings.dismissed_paths();
         let is_dismissed = |path: &Path| dismissed.iter().any(|above| path.starts_with(above));
         self.stores.retain(|store, _| !is_dismissed(store));
+        let databases = self.mirror.adopted_databases();
         let mut missing = BTreeMap::new();
         for adopted in self.mirror.adopted() {
             let path = adopted.path();
@@ -197,10 +198,14 @@ impl Adopter {
                     .get(&path)
                     .copied()
                     .unwrap_or_else(Instant::now);
-                is_gone = since.elapsed() > MISSING_TIME;
+                is_gone = since.elapsed() > MISSING_TIME && self.mirror.reaches_all_nodes();
                 missing.insert(path.clone(), since);
             }
-            if (is_gone || is_dismissed(&path) || self.store_in(&path).is_some())
+            // The mirror could not take a database over from page replication without a gap.
+            let has_pages = settings.replicates_sqlite_files()
+                && databases.iter().any(|file| file.starts_with(&path));
+            let has_store = self.store_in(&path).is_some() && !has_pages;
+            if (is_gone || is_dismissed(&path) || has_store)
                 && let Err(error) = self.mirror.release_path(&adopted)
             {
                 warn!(%error, "cannot give an adopted path back to the mirror");

@@ -644,7 +644,10 @@ impl Inspector {
             .locks
             .first()
             .filter(|_| self.settings.run_on == RunOn::All);
-        let stores = usage.stores.iter().filter(|path| covered.copies(path));
+        let stores = usage
+            .stores
+            .iter()
+            .filter(|path| covered.copies(path) || covered.is_adopted(path));
         let findings = (databases.take(FINDINGS_MAX))
             .chain(stores.take(FINDINGS_MAX).map(|path| open_store(path)))
             .chain(connections.take(FINDINGS_MAX))

@@ -16,6 +16,7 @@ pub(crate) struct Covered {
     /// The replicated directories among those, and `[app] ignore`.
     pub(crate) directories: Vec<PathBuf>,
     ignore: Vec<String>,
+    adopted: Vec<PathBuf>,
     /// Directories in those that are ignored only because they seemed to hold code.
     code: Vec<PathBuf>,
     /// The device and inode of `[database] url`, which may have other paths.
@@ -83,7 +84,12 @@ impl Covered {
                 .map(|(path, why)| (path.to_path_buf(), *why))
                 .collect(),
             ignore,
+            adopted: adopted.clone(),
         }
+    }
+
+    pub(crate) fn is_adopted(&self, path: &Path) -> bool {
+        self.adopted.iter().any(|above| path.starts_with(above))
     }
 
     /// Whether a path is in a replicated directory, and neither it nor, for a directory, all of its content is ignored.

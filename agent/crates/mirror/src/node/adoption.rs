@@ -14,9 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basic_directories::{ADOPTED_MAX, AdoptedPath, Directories, Source};
+use basic_membership::MemberState;
 use basic_os::atomic::directory_of;
 use basic_os::host::mounts::Mounts;
 use rustix::fs::{Access, access};
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
@@ -97,12 +99,34 @@ impl Mirror {
         })
     }
 
-    /// Gives a new writer the paths that a lost one has announced only to other nodes.
-    pub(super) async fn inherit_adoptions(self: &Arc<Self>) -> Result<()> {
+    /// The names of the paths that any running node has adopted.
+    pub(super) fn adopted_anywhere(&self) -> BTreeSet<String> {
         let reports = self.reports.all();
-        let names = reports.values().flat_map(|report| &report.adopted);
-        let wanted = BTreeSet::from_iter(names.cloned());
-        if wanted == self.own.borrow().adopted {
+        let of_peers = reports.values().flat_map(|report| report.adopted.clone());
+        of_peers
+            .chain(self.adopted().iter().map(AdoptedPath::name))
+            .collect()
+    }
+
+    /// Whether every member runs, and so hears that a path is released. One that kept its index until the path is adopted
+    /// again would bring deleted files back.
+    pub(crate) fn reaches_all_nodes(&self) -> bool {
+        let members = self.cluster().members();
+        let mut members = members.iter();
+        members.all(|member| member.is_present() || member.state == MemberState::Removed)
+    }
+
+    /// Gives a new writer the paths that a lost one has announced only to other nodes.
+    pub(super) async fn inherit_adoptions(
+        self: &Arc<Self>,
+        wanted: BTreeSet<String>,
+    ) -> Result<()> {
+        if self
+            .parts
+            .directories
+            .as_ref()
+            .is_none_or(|directories| names(directories) == wanted)
+        {
             return Ok(());
         }
         // A returning node's files may be older than this one's, so the newest version of each file wins.
@@ -129,7 +153,9 @@ impl Mirror {
             (writer.adopted != self.own.borrow().adopted).then(|| writer.adopted.clone())
         };
         loop {
-            directories.set_dismissed(settings.borrow_and_update().config.dismissed_paths());
+            let dismissed = settings.borrow_and_update().config.dismissed_paths();
+            let own = directories.clone();
+            let _ = spawn_blocking(move || own.set_dismissed(dismissed)).await;
             if let Some(wanted) = differing()
                 && let Err(error) = self.set_adopted(wanted, Source::Peers).await
             {

@@ -1,4 +1,4 @@
-//! Keeps a planned handover from taking the SQLite files away from a command of cron or of a timer.
+//! Keeps a planned handover from losing what a newly adopted path has, or what a command of cron or of a timer writes.
 //!
 //! Such a command is never stopped. Its queries to a database server follow the writer, but a SQLite file on a standby does not
 //! keep its commits.
@@ -24,10 +24,11 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Mirror {
-    /// Returns once no such command on the writer has a replicated SQLite file open, and fails if one keeps it for long.
+    /// Returns once a standby has each of the writer's adopted paths, and no such command has a replicated SQLite file open. It
+    /// fails if that takes long.
     pub(crate) async fn await_commands(&self) -> Result<()> {
         match self.writer() {
-            Ok(writer) if self.has_whole_server() && self.settings().replicates_sqlite_files() => {
+            Ok(writer) if self.has_whole_server() => {
                 self.call(&writer, AWAIT_COMMANDS, (), FLUSH_TIMEOUT).await
             }
             _ => Ok(()),
@@ -37,13 +38,35 @@ impl Mirror {
     pub(super) async fn await_own_commands(self: Arc<Self>) -> Result<()> {
         let deadline = Instant::now() + WAIT_MAX;
         loop {
-            let settings = self.settings();
-            match blocking(move || require_no_command(&settings)).await {
-                Err(Error::CommandWrites { .. }) if Instant::now() < deadline => {
+            let this = self.clone();
+            match blocking(move || this.require_no_loss()).await {
+                Err(Error::Adopting(_) | Error::CommandWrites { .. })
+                    if Instant::now() < deadline =>
+                {
                     sleep(POLL_INTERVAL).await;
                 }
                 outcome => return outcome,
             }
+        }
+    }
+
+    /// Waits until a standby has caught up with each adopted path. The caller limits the time.
+    pub(super) async fn await_adoptions(&self) {
+        while self.uncopied_adoption().is_some() {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn uncopied_adoption(&self) -> Option<PathBuf> {
+        self.parts.directories.as_ref()?.uncopied_adoption()
+    }
+
+    fn require_no_loss(&self) -> Result<()> {
+        let settings = self.settings();
+        match self.uncopied_adoption() {
+            Some(path) => Err(Error::Adopting(path)),
+            None if settings.replicates_sqlite_files() => require_no_command(&settings),
+            None => Ok(()),
         }
     }
 }

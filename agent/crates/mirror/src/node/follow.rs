@@ -35,14 +35,17 @@ impl Mirror {
             }
         }
         let turn = self.turn.lock().await;
+        // A standby releases any path that the writer's report lacks, so that must name them from its first moment.
+        let adopted = self.adopted_anywhere();
         self.update(|own| {
+            own.adopted.clone_from(&adopted);
             own.role = Role::Writer;
             own.own_changes = Listing::default();
             own.failure = None;
         });
         let tenure = Tenure(self.clone());
         drop(turn);
-        if let Err(error) = self.inherit_adoptions().await {
+        if let Err(error) = self.inherit_adoptions(adopted).await {
             warn!(%error, "the app starts without a path that other nodes have adopted");
         }
         tenure

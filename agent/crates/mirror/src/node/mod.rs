@@ -114,6 +114,15 @@ impl Mirror {
 
     /// Never returns.
     pub async fn run(self: Arc<Self>) {
+        // The services and the adopted paths stay as they are if the mirror is turned off.
+        tokio::join!(
+            self.keep_placing_services(),
+            self.keep_following_adoptions(),
+            self.copy()
+        );
+    }
+
+    async fn copy(self: &Arc<Self>) {
         let _ = self
             .parts
             .settings
@@ -130,8 +139,6 @@ impl Mirror {
             self.keep_watching_shared_files(),
             self.start_relays(),
             self.keep_equal(),
-            self.keep_placing_services(),
-            self.keep_following_adoptions(),
             self.keep_fetching_withheld(),
             self.keep_notice()
         );

@@ -138,8 +138,9 @@ impl Mirror {
 
     /// Like [`Mirror::flush`], for a writer that is about to stop whatever the outcome.
     pub async fn flush_before_stop(&self) {
+        let flushing = async { tokio::join!(self.flush(None), self.await_adoptions()).0 };
         if self.role() == Role::Writer
-            && let outcome @ (Err(_) | Ok(Err(_))) = timeout(STOP_TIMEOUT, self.flush(None)).await
+            && let outcome @ (Err(_) | Ok(Err(_))) = timeout(STOP_TIMEOUT, flushing).await
         {
             tracing::warn!(
                 ?outcome,

@@ -40,7 +40,10 @@ pub(super) fn of_team(
     );
     let mut timers = timers::enabled(|path| index.has(path))?;
     timers.retain(|timer, service| !others.contains(timer) && !others.contains(service));
-    let mut services = services::enabled(|path| index.has(path), &previous.services)?;
+    let mut services = services::enabled(
+        |path| index.has(path),
+        &(&previous.services | &services::gated()),
+    )?;
     services.retain(|unit| !others.contains(unit) && !timers.values().any(|other| other == unit));
     Ok((timers, services))
 }
@@ -73,7 +76,8 @@ impl Mirror {
         loop {
             let situation = || (self.role() == Role::Writer, self.own.borrow().head.clone());
             let before = situation();
-            let is_writer = before.0;
+            // A rehearsal must not act in production's name.
+            let is_writer = before.0 && !self.parts.settings.borrow().config.node.is_rehearsal();
             let outcome = async {
                 let wanted = (is_writer, blocking(|| Ok(services::gated())).await?);
                 if placed.as_ref() != Some(&wanted)

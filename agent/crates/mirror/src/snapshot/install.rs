@@ -23,7 +23,7 @@ use super::{
 };
 use crate::error::{Error, Result, about};
 use crate::programs::normalized;
-use crate::system::{cron, dpkg, services, shadow, timers};
+use crate::system::{System, cron, dpkg, services, shadow, timers};
 
 /// The kernel follows no more links in one path.
 const LINKS_MAX: usize = 40;
@@ -114,8 +114,7 @@ pub(crate) fn install(
     let mut completion = follow_accounts();
     state.lacking_packages.clear();
     if let Some(system) = &target.scope.system {
-        completion = completion.and(timers::follow(&system.timers));
-        completion = completion.and(services::follow(&(&system.services - &retained.services)));
+        completion = completion.and(follow_units(system, &retained));
         let installed = dpkg::installed()?;
         let lacking = system
             .packages
@@ -220,7 +219,15 @@ pub fn overlay(store: &Store, index: Blob, how: Overlay) -> Result<()> {
     }
     save(store, &changes, false)?;
     write(store, &changes, &target.entries)?;
-    follow_accounts()
+    follow_accounts()?;
+    // A recovered host is the writer, and so installs no further snapshot.
+    (target.scope.system.iter()).try_for_each(|system| follow_units(system, &retained))
+}
+
+/// Enables the team's timers and services, which run only on the writer. The host must have their files.
+fn follow_units(system: &System, retained: &Retained) -> Result<()> {
+    let services = &system.services - &retained.services;
+    timers::follow(&system.timers).and(services::follow(&services))
 }
 
 /// Takes back only these changes, because the app may have written meanwhile. Returns the result of [`save`].
