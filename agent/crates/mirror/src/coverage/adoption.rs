@@ -16,8 +16,8 @@ use basic_os::paths::if_present;
 use tracing::warn;
 
 use super::Inspector;
-use crate::inventory::{Evidence, Verdict, release_link};
-use crate::node::{Mirror, Obstacle};
+use crate::inventory::{Evidence, Obstacle, Verdict, release_link};
+use crate::node::Mirror;
 use crate::snapshot::log_index;
 use crate::system::services;
 

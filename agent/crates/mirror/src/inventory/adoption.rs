@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use basic_os::host::files::PathFacts as _;
 use basic_os::host::{listing, names};
 
-use super::{Evidence, Inventory};
-use crate::node::Obstacle;
+use super::{Evidence, Inventory, Obstacle};
 
 /// What the inventory rests on while the cluster adopts written paths.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -8,10 +8,9 @@ use basic_os::host::files::PathFacts as _;
 use tracing::warn;
 
 use super::ledger::OPEN_MAX;
-use super::{Inventory, Verdict};
+use super::{Inventory, Obstacle, Verdict};
 use crate::inspect::findings::unreplicated;
 use crate::inspect::unmanaged::advice_for_directory;
-use crate::node::Obstacle;
 use crate::update;
 
 const CODE_CAUSE: &str =

@@ -23,6 +23,7 @@ mod ledger;
 #[cfg(target_os = "linux")]
 mod links;
 pub(crate) mod observer;
+mod obstacle;
 mod protocol;
 pub mod scan;
 #[cfg(test)]
@@ -51,6 +52,7 @@ pub(crate) use findings::release_link;
 pub use holdings::Clues;
 pub(crate) use ledger::Evidence;
 use ledger::{Ledger, Sighting};
+pub(crate) use obstacle::Obstacle;
 pub(crate) use protocol::Scope;
 use protocol::Write;
 use scan::Scan;

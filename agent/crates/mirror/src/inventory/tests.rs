@@ -394,7 +394,7 @@ fn with_adoption_only_a_write_counts_and_only_an_obstacle_is_reported() {
         [disk.top.join("site/orders-tmp")]
     );
     assert!(inventory.directories_for(&state).is_empty());
-    let obstacle = Verdict::Delayed(crate::node::Obstacle::Limit);
+    let obstacle = Verdict::Delayed(Obstacle::Limit);
     inventory
         .verdicts
         .extend([(order, obstacle), (state, Verdict::Code)]);

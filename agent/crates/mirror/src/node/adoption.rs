@@ -8,7 +8,6 @@
 //! replicated path, and a scan that closes a SQLite file would release the locks of page replication.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,35 +24,13 @@ use tracing::warn;
 use super::Mirror;
 use super::report::{self, Role};
 use crate::error::{Result, about};
+use crate::inventory::Obstacle;
 use crate::{WAIT_INTERVAL, blocking};
 
 /// The mirror has programs check these files, and reloads them.
 const SETTINGS_TREE: &str = "/etc";
 /// How long a new writer waits for the files of a path that it had not heard of.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Why a path is not adopted.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Obstacle {
-    /// No snapshot has the path.
-    HostsOwn,
-    Settings,
-    /// The path holds something that must not be copied with it.
-    Holds(PathBuf),
-    /// Page replication needs the writer record, and a database server has that.
-    NoPageReplication,
-    /// The agent would switch the database of another program than the app to WAL mode.
-    NotInWalMode,
-    /// An embedded store is changed in place, and would be read whole for each response.
-    OpenStore,
-    InRelease,
-    /// The directory cannot be adopted whole, and has as many adopted files as are allowed.
-    ManyFiles,
-    Name,
-    Sandbox,
-    Limit,
-    Failure(String),
-}
 
 impl Mirror {
     /// Whether the cluster adopts the paths that the app writes to.
@@ -245,27 +222,4 @@ pub(super) fn names(directories: &Directories) -> BTreeSet<String> {
         .iter()
         .map(AdoptedPath::name)
         .collect()
-}
-
-impl fmt::Display for Obstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::HostsOwn => f.write_str("it belongs to the host"),
-            Self::Settings => f.write_str("it is among the server's settings"),
-            Self::Holds(other) => write!(f, "it holds {}", other.display()),
-            Self::NoPageReplication => {
-                f.write_str("SQLite files cannot be replicated beside a database server")
-            }
-            Self::NotInWalMode => f.write_str("its program does not use SQLite's WAL mode"),
-            Self::OpenStore => f.write_str("it is a store that the app keeps open"),
-            Self::InRelease => f.write_str("it is inside one release"),
-            Self::ManyFiles => {
-                f.write_str("it is one of many files in a directory that has other contents too")
-            }
-            Self::Name => f.write_str("its path is too long, has a colon, or is not UTF-8"),
-            Self::Sandbox => f.write_str("the agent's unit may not write there"),
-            Self::Limit => write!(f, "{ADOPTED_MAX} paths are adopted already"),
-            Self::Failure(cause) => f.write_str(cause),
-        }
-    }
 }

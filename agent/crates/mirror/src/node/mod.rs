@@ -41,7 +41,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
-pub(crate) use self::adoption::Obstacle;
 use self::changes::Watch;
 pub use self::follow::Tenure;
 use self::report::{Failure, Report, Role};
