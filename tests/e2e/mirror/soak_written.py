@@ -7,6 +7,8 @@ from harness.support import wait
 from mirror import scribe
 from mirror.servers import STORAGE, apt, findings, setup, wait_settled
 
+# `setup` takes a unit of the app's user for a part of the app, so this one runs as root.
+OTHER_SERVICE = scribe.WORKER.replace("User=shop\n", "")
 DATABASE = "/var/www/book/data/site.db"
 BUSY_WRITER = """import sqlite3, time
 database = sqlite3.connect("/var/lib/book/busy.db", isolation_level=None)
@@ -21,7 +23,7 @@ for number in range(100_000):
 def test_adopted_paths_come_back_from_the_backups(hosts, way):
     first, new = hosts(2)
     scribe.install(first)
-    first.write("/etc/systemd/system/worker.service", scribe.WORKER)
+    first.write("/etc/systemd/system/worker.service", OTHER_SERVICE)
     first.sh("systemctl enable --now worker")
     first.sh(f"mkdir {STORAGE}/backups; umask 077; openssl rand -hex 32 >/etc/backup.key")
     new.write("/etc/recovery.key", first.sh("cat /etc/backup.key"))
@@ -107,7 +109,7 @@ def test_sqlite_beside_a_database_server_is_copied_whole_and_reported(hosts):
 def test_a_later_redis_is_reported_and_a_service_outlives_the_agent(hosts):
     [first] = hosts(1)
     scribe.install(first)
-    first.write("/etc/systemd/system/worker.service", scribe.WORKER)
+    first.write("/etc/systemd/system/worker.service", OTHER_SERVICE)
     first.sh("systemctl enable --now worker")
     scribe.cluster([first], "--database none --set redis.url=none")
     wait(first.sh, "systemctl cat worker | grep basic-agent-writer")
