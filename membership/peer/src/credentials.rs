@@ -5,6 +5,9 @@
 //! key is retired. That closes them all ([`Generation`]), because any of them may belong to a peer with only that
 //! key. Only mutual TLS 1.3 is used, without session resumption, so every connection authenticates its peer.
 
+pub mod certificate_files;
+pub(crate) mod invitation;
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -18,11 +21,11 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::{CertificateDer, ServerName};
 use thiserror::Error;
 
-use super::certificate_files::{CertificateFileError, CertificateFiles, FileCertificate};
+use self::certificate_files::{CertificateFileError, CertificateFiles, FileCertificate};
+use self::invitation::Invitations;
 use super::certificates::Derived;
 use super::generation::Generation;
 use super::handshake::NameRefusal;
-use super::invitation::Invitations;
 use super::name::{AgentUri, Naming, PeerName};
 use super::protocol::Protocol;
 use super::secret::PeerKeys;

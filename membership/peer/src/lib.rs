@@ -13,25 +13,23 @@
 //!
 //! Trust:
 //! - `secret`, `certificates`: the keys and certificates that are derived from a cluster secret.
-//! - `certificate_files`: the certificates that an operator provides instead.
+//! - `credentials::certificate_files`: the certificates that an operator provides instead.
 //! - `credentials`, `selection`: the identity and the trust roots in force. `generation` closes the connections when a
 //!   key is retired.
 //! - `name`, `validity`: whom a certificate names, and when it is valid.
-//! - `invitation`: lets a new node fetch the cluster's secret.
+//! - `credentials::invitation`: lets a new node fetch the cluster's secret.
 //!
 //! Binding (`BindError`), loading certificates (`CredentialsError`) and connecting (`ConnectError`) can fail.
 //! Input from an unauthenticated client can only cause a `Refusal`, which is counted and logged at a limited rate.
 
 mod accept;
 mod bind;
-pub mod certificate_files;
 mod certificates;
 mod connect;
 pub mod credentials;
 pub mod framing;
 mod generation;
 mod handshake;
-mod invitation;
 pub mod large_frames;
 pub mod link;
 mod name;
@@ -48,11 +46,13 @@ mod tests;
 
 pub use accept::{Incoming, Limits, Routes, ServeError};
 pub use bind::{BindError, Listener, PeerPort, Transport};
-pub use certificate_files::{CertificateFileError, CertificateFiles, read_roots, watch_files};
 pub use connect::{ConnectError, Connector};
+pub use credentials::certificate_files::{
+    self, CertificateFileError, CertificateFiles, read_roots, watch_files,
+};
+pub use credentials::invitation::{Invitation, Invitations, RedeemError};
 pub use credentials::{Credentials, CredentialsError, provider};
 pub use handshake::Refusal;
-pub use invitation::{Invitation, Invitations, RedeemError};
 pub use name::PeerName;
 pub use protocol::Protocol;
 pub use secret::PeerKeys;

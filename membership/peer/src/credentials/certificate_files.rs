@@ -22,10 +22,10 @@ use thiserror::Error;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::credentials::{Credentials, provider};
-use super::handshake::NameRefusal;
-use super::name::{AgentUri, Naming};
-use super::selection::{AuthorityVerifier, SERVER_NAME};
+use super::{Credentials, provider};
+use crate::handshake::NameRefusal;
+use crate::name::{AgentUri, Naming};
+use crate::selection::{AuthorityVerifier, SERVER_NAME};
 
 /// Maximum file size in bytes.
 const FILE_MAX: u64 = 1 << 20;
@@ -181,9 +181,9 @@ pub enum CertificateFileError {
 }
 
 /// A certificate that has been checked as a peer would check it.
-pub(super) struct FileCertificate {
-    pub(super) certified: Arc<CertifiedKey>,
-    pub(super) roots: RootCertStore,
+pub(crate) struct FileCertificate {
+    pub(crate) certified: Arc<CertifiedKey>,
+    pub(crate) roots: RootCertStore,
 }
 
 const CERT: &str = "[peer] tls_cert";
@@ -192,7 +192,7 @@ const CA: &str = "[peer] tls_ca";
 
 impl CertificateFiles {
     /// Reads the files, and checks that they go together and name this agent.
-    pub(super) fn load(
+    pub(crate) fn load(
         &self,
         identity: &AgentUri,
     ) -> Result<FileCertificate, CertificateFileError> {

@@ -20,10 +20,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::{StartHandshake, TlsConnector};
 
-use super::credentials::{Credentials, CredentialsError};
-use super::handshake::Refusal;
-use super::secret::PeerKeys;
-use super::stream;
+use super::{Credentials, CredentialsError};
+use crate::handshake::Refusal;
+use crate::secret::PeerKeys;
+use crate::stream;
 
 const KEY_CONTEXT: &str = "basic-agent peer secret v1: invitation key";
 /// The expiry follows, in decimal seconds since 1970.
@@ -121,7 +121,7 @@ impl Invitations {
     }
 
     /// The invitation that a client claims to have, if this cluster has issued it.
-    pub(super) fn find(&self, hello: &ClientHello<'_>) -> Option<Invitation> {
+    pub(crate) fn find(&self, hello: &ClientHello<'_>) -> Option<Invitation> {
         let expires = hello.alpn()?.find_map(|name| {
             let name = std::str::from_utf8(name).ok()?;
             name.strip_prefix(ALPN_PREFIX)?.parse().ok()
@@ -134,7 +134,7 @@ impl Invitations {
         issued.find(|invitation| PeerKeys::derive(&invitation.key).id() == id)
     }
 
-    pub(super) async fn admit(
+    pub(crate) async fn admit(
         &self,
         invitation: Invitation,
         start: StartHandshake<stream::Socket>,

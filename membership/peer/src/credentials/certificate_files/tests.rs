@@ -8,8 +8,8 @@ use rcgen::{
     date_time_ymd,
 };
 
-use super::super::{Connector, Protocol, Routes};
 use super::*;
+use crate::{Connector, Protocol, Routes};
 
 /// An operator's own certificate authority.
 struct Authority {
@@ -181,7 +181,7 @@ async fn agents_with_configured_certificates_connect_and_refuse_derived_ones() {
     let mut routes = Routes::new();
     let mut queue = routes.serve(Protocol::Sync, 4);
     let server = given("n2");
-    let (_, listener) = super::super::PeerPort::bind("127.0.0.1:0".parse().expect("an address"))
+    let (_, listener) = crate::PeerPort::bind("127.0.0.1:0".parse().expect("an address"))
         .expect("a free port")
         .into_parts();
     let address = listener.address();
@@ -201,13 +201,13 @@ async fn agents_with_configured_certificates_connect_and_refuse_derived_ones() {
     let incoming = queue.recv().await.expect("a connection");
     assert_eq!(incoming.peer.as_str(), "n1");
 
-    let keys = [super::super::PeerKeys::derive(b"a secret")];
+    let keys = [crate::PeerKeys::derive(b"a secret")];
     let derived = Credentials::from_keys(&keys, "c1", "n1").expect("valid names");
     let connector = Connector::new(&derived, limit);
     let refused = connector.connect(address, Protocol::Sync).await;
     let error = refused.expect_err("another authority");
     assert!(
-        matches!(error, super::super::ConnectError::OtherSecret { .. }),
+        matches!(error, crate::ConnectError::OtherSecret { .. }),
         "{error:?}"
     );
     serving.abort();
