@@ -55,7 +55,8 @@ use tokio::time::{sleep_until, timeout};
 
 pub use admin::{StoredData, installed_version, missing_extensions, stored_data, used_extensions};
 pub use admin::{examine, shell, uninstall};
-pub use backup::drill::{Checked, check_dump, check_sqlite};
+pub use backup::checked::Checked;
+pub use backup::drill::{check_dump, check_sqlite};
 pub use backup::empty_server::try_server;
 pub use backup::replay::Replay;
 pub use engine::log_stream::LogCursor;

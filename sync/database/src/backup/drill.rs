@@ -7,25 +7,15 @@ use std::sync::Arc;
 use basic_database_types::{Code, Error, Restored};
 use rusqlite::{Connection, ErrorCode};
 
+use super::checked::{Checked, read_tables};
 use super::empty_server::{self, EmptyServer};
 use super::replay::Replay;
 use crate::data::directory::Directory;
 use crate::engine::accounts::Restoration;
 use crate::engine::script::{Replacement, SavedCopy, Script};
-use crate::engine::{self, Engine, Session};
+use crate::engine::{self, Engine};
 use crate::reconciler::control_loop::random;
 use crate::{Config, Launcher, Result};
-
-/// What was checked in a restored database.
-#[derive(Debug, Default)]
-pub struct Checked {
-    /// The product, and a server's version.
-    pub engine: String,
-    /// The tables that were read.
-    pub tables: usize,
-    /// What was not restored or not checked, in words.
-    pub omitted: Vec<String>,
-}
 
 /// Creates a server like that of `config` in the directory `scratch`, which its user must be able to reach. Restores a
 /// dump there as a restore on a new host does, and reads every table.
@@ -112,19 +102,4 @@ async fn restore(engine: &dyn Engine, config: &Config, script: Script) -> Result
     let omitted = restored.omitted;
     let checked = read_tables(engine, &*session).await?;
     Ok(Checked { omitted, ..checked })
-}
-
-/// Reads every row of the URL's database.
-pub(super) async fn read_tables(engine: &dyn Engine, session: &dyn Session) -> Result<Checked> {
-    let checksums = session.checksums().await?;
-    // MySQL returns NULL for a table that it cannot read.
-    if let Some((table, _)) = checksums.iter().find(|(_, sum)| sum.is_empty()) {
-        let message = format!("the restored table {table} cannot be read");
-        return Err(Error::new(Code::Invalid, message));
-    }
-    Ok(Checked {
-        engine: engine.version().to_owned(),
-        tables: checksums.len(),
-        omitted: Vec::new(),
-    })
 }

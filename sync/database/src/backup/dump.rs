@@ -9,10 +9,8 @@ use basic_os::saved;
 
 use super::exact_copy::{obstacle, require_no_newer};
 use crate::engine::accounts::Restoration;
-use crate::engine::script::{
-    Part, Replacement, SavedCopy, Script, Writer, has_tables, preamble, whole_server,
-};
-use crate::engine::{Engine, Session};
+use crate::engine::script::{Part, Replacement, SavedCopy, Script, Writer, has_tables, preamble};
+use crate::engine::{Engine, Session, whole_server};
 use crate::{Primary, Result};
 
 /// What only a copy of the server's files has.

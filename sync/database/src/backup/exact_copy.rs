@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 
 use super::replay::Replay;
 use crate::data::directory::Directory;
-use crate::engine::script::{ExactCopy, Script, temporary_file, whole_server};
-use crate::engine::{Engine, Session};
+use crate::engine::script::{ExactCopy, Script, temporary_file};
+use crate::engine::{Engine, Session, whole_server};
 use crate::relay::peers::Purpose;
 use crate::{Primary, Result};
 

@@ -6,7 +6,9 @@
 //! - `replay`, `workspace`: turn those into a database again, for every kind of restore.
 //! - `rollback`: hands such a database to the running cluster.
 //! - `drill`: the trial restore of a dump.
+//! - `checked`: reads the tables that a drill or a replay has restored.
 
+pub(crate) mod checked;
 mod continuous;
 pub(crate) mod drill;
 mod dump;

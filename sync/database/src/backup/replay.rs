@@ -11,15 +11,15 @@ use std::sync::Arc;
 use basic_database_types::{Code, Error, Restored};
 use basic_os::{atomic, paths};
 
-use super::drill::read_tables;
+use super::checked::{Checked, read_tables};
 use super::workspace::Workspace;
 use crate::data::directory::Directory;
 use crate::engine::log_stream::LogCursor;
-use crate::engine::script::{ExactCopy, TRAILER, preamble, whole_server};
+use crate::engine::script::{ExactCopy, TRAILER, preamble};
 use crate::engine::unpacker::Unpacker;
-use crate::engine::{self, Contents, Engine, Replayer, Session};
+use crate::engine::{self, Contents, Engine, Replayer, Session, whole_server};
 use crate::process::tool::{self, Running, Tool};
-use crate::{Checked, Config, Result};
+use crate::{Config, Result};
 
 /// In a workspace, says that its data is complete and durable.
 pub(super) const COMPLETE: &str = "complete";

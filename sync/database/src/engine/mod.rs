@@ -42,7 +42,7 @@ use crate::engine::behavior::Behavior;
 use crate::engine::confirmed_log::FilePosition;
 use crate::engine::connection_limit::ConnectionLimit;
 use crate::engine::log_stream::{Files, LogCursor, Sink};
-use crate::engine::script::{Definitions, Replacement};
+use crate::engine::script::{Definitions, Replacement, WholeServer};
 use crate::process::server::{Launch, Launcher};
 use crate::process::tool::{self, Tool};
 use crate::{Config, Result};
@@ -417,6 +417,20 @@ pub(crate) async fn open(config: &Arc<Config>) -> Result<Arc<dyn Engine>> {
         Arc::new(postgres::Postgres::open(config.clone(), directory).await?)
     } else {
         Arc::new(mysql::Mysql::open(config.clone(), directory).await?)
+    })
+}
+
+/// The server of `engine`, whose settings are `config`.
+pub(crate) async fn whole_server(
+    config: &Config,
+    engine: &dyn Engine,
+) -> Result<Box<dyn WholeServer>> {
+    let config = Arc::new(config.resolved());
+    let directory = engine.directory().clone();
+    Ok(if config.endpoint().is_postgres {
+        Box::new(postgres::Postgres::open(config, directory).await?)
+    } else {
+        Box::new(mysql::Mysql::open(config, directory).await?)
     })
 }
 

@@ -25,9 +25,6 @@ use basic_os::atomic;
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use serde::{Deserialize, Serialize};
 
-use super::mysql::Mysql;
-use super::postgres::Postgres;
-use crate::engine::Engine;
 use crate::engine::accounts::Account;
 use crate::engine::log_stream::Sink;
 use crate::{Config, Result};
@@ -139,20 +136,6 @@ pub(crate) struct Replacement<'a> {
 pub(crate) struct SavedCopy {
     pub(crate) path: PathBuf,
     pub(crate) preamble: String,
-}
-
-/// The server of `engine`, whose settings are `config`.
-pub(crate) async fn whole_server(
-    config: &Config,
-    engine: &dyn Engine,
-) -> Result<Box<dyn WholeServer>> {
-    let config = Arc::new(config.resolved());
-    let directory = engine.directory().clone();
-    Ok(if config.endpoint().is_postgres {
-        Box::new(Postgres::open(config, directory).await?)
-    } else {
-        Box::new(Mysql::open(config, directory).await?)
-    })
 }
 
 impl<'a> Writer<'a> {

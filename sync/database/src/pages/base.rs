@@ -16,7 +16,7 @@ use std::time::SystemTime;
 use parking_lot::Mutex;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
-use super::copy::{Hash, hash};
+use super::digest::{Hash, hash};
 use super::wal::{Backfill, Cursor, Tail};
 
 const SAMPLES_MAX: usize = 8;

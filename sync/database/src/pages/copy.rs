@@ -12,7 +12,7 @@ use basic_os::{atomic, saved};
 use rustix::fs::{FlockOperation, OFlags, fcntl_lock};
 use serde::{Deserialize, Serialize};
 
-use super::digest::Digest;
+use super::digest::{Digest, Hash, hash};
 use super::sibling;
 use super::source::{connect, value};
 use super::wal::Appender;
@@ -31,8 +31,6 @@ const TRASH_RETENTION_MIN: Duration = Duration::from_secs(3600);
 const TRASH_BYTES_MAX: u64 = 1 << 30;
 /// Leaves space for the suffixes within a file name.
 const TRASH_NAME_MAX: usize = 200;
-
-pub(super) type Hash = [u8; 16];
 
 /// Changes when any program writes to a database: the inode, length and time of it and its log.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -68,11 +66,6 @@ enum Target {
     },
     /// There is no file with this page size to build on.
     New(Draft),
-}
-
-pub(super) fn hash(page: &[u8]) -> Hash {
-    let whole = blake3::hash(page);
-    std::array::from_fn(|at| whole.as_bytes()[at])
 }
 
 impl Fingerprint {

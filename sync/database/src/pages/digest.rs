@@ -9,9 +9,9 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use super::copy::Hash;
-
 const DIRECTORY: &str = "page-digests";
+
+pub(super) type Hash = [u8; 16];
 
 pub(super) struct Digest {
     /// Holds the sums before and after the last commit.
@@ -87,6 +87,11 @@ impl Digest {
         self.file = None;
         fs::remove_file(&self.path)
     }
+}
+
+pub(super) fn hash(page: &[u8]) -> Hash {
+    let whole = blake3::hash(page);
+    std::array::from_fn(|at| whole.as_bytes()[at])
 }
 
 /// Removes the digests, on a node whose files are the app's now or have been saved.

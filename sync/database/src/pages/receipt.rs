@@ -11,8 +11,9 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
 use basic_os::atomic;
 
+use super::digest::hash;
+use super::sibling;
 use super::store::Store;
-use super::{copy, sibling};
 
 const FILE_NAME: &str = "pages-confirmed";
 /// The header has the salts, which change whenever the log restarts.
@@ -92,7 +93,7 @@ impl Evidence {
         });
         let identity = [format!("{name}\0{file:?}").as_bytes(), &header].concat();
         Self {
-            identity: u128::from_be_bytes(copy::hash(&identity)),
+            identity: u128::from_be_bytes(hash(&identity)),
             log_bytes: log_bytes.unwrap_or(0),
         }
     }

@@ -17,7 +17,8 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::copy::{self, Copy, Fingerprint, Hash};
+use super::copy::{Copy, Fingerprint};
+use super::digest::{Hash, hash};
 use super::receipt::Receipt;
 use super::source::Snapshot;
 use super::store::Store;
@@ -261,7 +262,7 @@ impl<'a> Wire<'a> {
             snapshot.read(page, &mut content)?;
             if theirs
                 .get(page as usize - 1)
-                .is_none_or(|theirs| *theirs != copy::hash(&content))
+                .is_none_or(|theirs| *theirs != hash(&content))
             {
                 self.output.write_all(&page.to_be_bytes())?;
                 self.output.write_all(&content)?;

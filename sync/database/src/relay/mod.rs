@@ -1,7 +1,7 @@
 //! The connections of clients and standbys, which reach a server only through the agents.
 //!
 //! - `activity`: tells the probe that the server is in use.
-//! - `transport`: listeners, limits and copy loops.
+//! - `transport`: listeners, limits and copy loops. `accepted` is a client that a listener yields.
 //! - `socket`: keeps the Unix socket and its directory in place.
 //! - `replication`, `peers`: a standby's connection to its source, and connections to other agents.
 //! - `cancellation`: holds a response that may depend on a commit which no standby has.
@@ -11,6 +11,7 @@
 //! - `container`: listeners inside the container that has the server's name.
 //! - `account`, `socket_login`, `database`: the database's part of that.
 
+mod accepted;
 mod account;
 pub(crate) mod activity;
 mod barrier;

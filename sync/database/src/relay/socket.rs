@@ -24,7 +24,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{info, warn};
 
-use super::transport::{Accepted, Client};
+use super::accepted::{Accepted, Client};
 
 /// How often the socket is checked although the kernel has reported no change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

@@ -11,15 +11,17 @@ use basic_database_types::{Code, Error, Stream};
 use basic_os::meter;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream, SelectAll};
+use futures_util::stream::{self, SelectAll};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
+use super::accepted::Accepted;
+pub use super::accepted::Client;
 use crate::Result;
 pub use crate::engine::connection_limit::REMOTE_CLIENTS_MAX;
 
@@ -32,27 +34,6 @@ const BACKLOG: i32 = 1024;
 pub const BUFFER_BYTES: usize = 32 << 10;
 
 pub type Listeners = SelectAll<Accepted>;
-pub(super) type Accepted = BoxStream<'static, io::Result<Client>>;
-
-pub struct Client {
-    pub stream: Box<dyn Stream>,
-    pub is_on_socket: bool,
-    /// The user of a client on a socket, if the kernel has named it.
-    pub user: Option<u32>,
-    /// The client's address, unless that is a loopback address.
-    pub outside: Option<IpAddr>,
-}
-
-impl Client {
-    pub(super) fn on_socket(stream: UnixStream) -> Self {
-        Self {
-            user: stream.peer_cred().ok().map(|it| it.uid()),
-            stream: Box::new(stream),
-            is_on_socket: true,
-            outside: None,
-        }
-    }
-}
 
 /// Listens on a loopback address, or on both for a name, on the `further` addresses, and on a Unix socket.
 pub async fn listen(

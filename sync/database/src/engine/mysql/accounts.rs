@@ -4,8 +4,7 @@
 use mysql_async::Value;
 
 use super::session::Connection;
-use super::standby::ACCOUNT;
-use super::{identifier, literal};
+use super::{ACCOUNT, identifier, literal};
 use crate::Result;
 use crate::engine::accounts::Account;
 

@@ -39,6 +39,8 @@ use crate::process::server::{Launch, Launcher};
 use crate::process::tool::{self, Tool};
 use crate::{Config, Result};
 
+/// Each server has its own copy of the standbys' account, which is not in the log.
+const ACCOUNT: &str = crate::engine::STANDBY_ACCOUNT;
 const SYSTEM_DATABASES: [&str; 4] = ["mysql", "information_schema", "performance_schema", "sys"];
 /// A server leaves the first when it stops, and the second when it crashes. The agent's uses other names.
 const TRACES: [&str; 2] = ["ib_buffer_pool", "ibtmp1"];

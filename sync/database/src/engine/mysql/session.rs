@@ -12,8 +12,7 @@ use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, OptsBuilder, Row, Value};
 use tokio::sync::Mutex;
 
-use super::standby::ACCOUNT;
-use super::{Mysql, SYSTEM_DATABASES, gtid, identifier, literal};
+use super::{ACCOUNT, Mysql, SYSTEM_DATABASES, gtid, identifier, literal};
 use crate::Result;
 use crate::data::history::{Lineage, Log};
 use crate::engine::behavior::Behavior;

@@ -8,13 +8,11 @@ use tokio::time::sleep;
 
 use super::relay_log::{self, Unapplied};
 use super::session::{Connection, POLL_INTERVAL, text};
-use super::{gtid, literal};
+use super::{ACCOUNT, gtid, literal};
 use crate::Result;
 use crate::data::history::{Lineage, Log};
 use crate::engine::{Observation, Session as _, settings};
 
-/// Each server has its own copy of this account, which is not in the log.
-pub(super) const ACCOUNT: &str = crate::engine::STANDBY_ACCOUNT;
 /// The replication filters, as `SHOW REPLICA STATUS` names them. No option can clear them.
 pub(super) const FILTERS: [&str; 7] = [
     "Replicate_Do_DB",

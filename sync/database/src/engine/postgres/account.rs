@@ -11,8 +11,8 @@ use std::process::Stdio;
 
 use tokio_postgres::Client;
 
-use super::session::{column, connect};
-use super::{Postgres, identifier};
+use super::session::connect;
+use super::{Postgres, column, identifier};
 use crate::Result;
 use crate::engine::STANDBY_ACCOUNT;
 use crate::engine::hba::OutsideRules;

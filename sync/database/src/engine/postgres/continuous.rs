@@ -7,8 +7,8 @@ use std::time::SystemTime;
 
 use basic_database_types::{Code, Error};
 
-use super::session::{column, connect};
-use super::{Postgres, parse_lsn};
+use super::session::connect;
+use super::{Postgres, column, parse_lsn};
 use crate::Result;
 use crate::data::history::Log;
 use crate::engine::LOOPBACK;

@@ -7,8 +7,8 @@ use std::process::Stdio;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::Postgres;
-use super::restore::{Target, USER_OBJECTS};
+use super::restore::Target;
+use super::{Postgres, USER_OBJECTS};
 use crate::Result;
 
 /// Without a COMMIT, the end of the input undoes everything.

@@ -24,6 +24,7 @@ use basic_database_types::{Code, Error};
 use basic_os::paths;
 use basic_writer::{Confirmation, Node};
 use parking_lot::Mutex;
+use tokio_postgres::{Client, SimpleQueryMessage};
 
 use self::account::{Account, RULES_FILE};
 use self::unopened::{Unopened, is_starting};
@@ -62,6 +63,11 @@ const LIMITS: [(&str, &str); 5] = [
 ];
 /// Objects from this id on are users'.
 const FIRST_USER_OID: u32 = 16384;
+/// A table, or another object that no extension has created.
+const USER_OBJECTS: &str = "SELECT 1 FROM (SELECT tableoid, oid, relkind = 'r' FROM pg_class \
+    WHERE relpersistence <> 't' AND relkind IN ('r', 'p', 'v', 'm', 'S', 'f') \
+    UNION ALL SELECT tableoid, oid, false FROM pg_proc) AS objects (catalog, id, is_table) WHERE id >= 16384 \
+    AND (is_table OR NOT EXISTS (SELECT FROM pg_depend WHERE classid = catalog AND objid = id AND deptype = 'e')) LIMIT 1";
 
 #[derive(Clone)]
 pub(super) struct Postgres {
@@ -628,6 +634,16 @@ fn identifier(name: &str) -> String {
 /// A string in a settings file.
 fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
+}
+
+/// The first value of each row, as text.
+async fn column(client: &Client, sql: &str) -> Result<Vec<String>> {
+    let messages = client.simple_query(sql).await?;
+    let values = messages.iter().filter_map(|message| match message {
+        SimpleQueryMessage::Row(row) => Some(row.get(0).unwrap_or_default().to_owned()),
+        _ => None,
+    });
+    Ok(values.collect())
 }
 
 #[cfg(test)]

@@ -17,8 +17,8 @@ use tokio_postgres::Client;
 
 use super::continuous::{TABLESPACES, unreadable};
 use super::definitions::catch_up;
-use super::session::{column, connect};
-use super::{LOCK_FILE, OWN_DIRECTORY, Postgres, STANDBY_SIGNAL, identifier, parse_lsn};
+use super::session::connect;
+use super::{LOCK_FILE, OWN_DIRECTORY, Postgres, STANDBY_SIGNAL, column, identifier, parse_lsn};
 use crate::Result;
 use crate::data::directory::Directory;
 use crate::engine::accounts::{Kept, differences};

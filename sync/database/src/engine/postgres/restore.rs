@@ -11,8 +11,8 @@ use basic_database_types::{Code, Error, Omission};
 use tokio::time::sleep;
 use tokio_postgres::Client;
 
-use super::session::{OPTIONS, column, connect};
-use super::{Postgres, identifier};
+use super::session::{OPTIONS, connect};
+use super::{Postgres, USER_OBJECTS, column, identifier};
 use crate::Result;
 use crate::engine::script::{Part, Replacement, SavedCopy, WholeServer, Writer};
 use crate::process::tool::Tool;
@@ -26,11 +26,6 @@ const LOCK: i64 = 0x4241_7265_7374_6f72;
 const TERMINATE_INTERVAL: Duration = Duration::from_millis(20);
 /// Every server has these databases. A backup has them only if they have [`USER_OBJECTS`].
 const BUILT_IN: [&str; 2] = ["postgres", "template1"];
-/// A table, or another object that no extension has created.
-pub(super) const USER_OBJECTS: &str = "SELECT 1 FROM (SELECT tableoid, oid, relkind = 'r' FROM pg_class \
-    WHERE relpersistence <> 't' AND relkind IN ('r', 'p', 'v', 'm', 'S', 'f') \
-    UNION ALL SELECT tableoid, oid, false FROM pg_proc) AS objects (catalog, id, is_table) WHERE id >= 16384 \
-    AND (is_table OR NOT EXISTS (SELECT FROM pg_depend WHERE classid = catalog AND objid = id AND deptype = 'e')) LIMIT 1";
 
 /// A database that a restore replaces or creates.
 pub(super) struct Target {

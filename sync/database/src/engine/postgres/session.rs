@@ -11,9 +11,11 @@ use basic_writer::Confirmation;
 use tokio::sync::OnceCell;
 use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, NoTls, SimpleQueryMessage, Statement};
+use tokio_postgres::{Client, NoTls, Statement};
 
-use super::{Postgres, identifier, literal, standby_name, unlogged, write_standbys};
+use super::{
+    Postgres, USER_OBJECTS, column, identifier, literal, standby_name, unlogged, write_standbys,
+};
 use crate::data::history::{Lineage, Log};
 use crate::engine::behavior::Behavior;
 use crate::engine::connection_limit::{self, ConnectionLimit};
@@ -465,7 +467,7 @@ impl Session for Connection {
 
     async fn used_databases(&self) -> Result<BTreeSet<String>> {
         let mut names = self.databases().await?;
-        if !self.column(super::restore::USER_OBJECTS).await?.is_empty() {
+        if !self.column(USER_OBJECTS).await?.is_empty() {
             names.insert("postgres".to_owned());
         }
         Ok(names)
@@ -559,14 +561,4 @@ pub(super) async fn connect(
     )
     .await?;
     Ok(client)
-}
-
-/// The first value of each row, as text.
-pub(super) async fn column(client: &Client, sql: &str) -> Result<Vec<String>> {
-    let messages = client.simple_query(sql).await?;
-    let values = messages.iter().filter_map(|message| match message {
-        SimpleQueryMessage::Row(row) => Some(row.get(0).unwrap_or_default().to_owned()),
-        _ => None,
-    });
-    Ok(values.collect())
 }

@@ -7,7 +7,7 @@
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 
-use super::session::column;
+use super::column;
 use crate::Result;
 
 /// The databases that may have unlogged relations. Only those have an initialization fork.
