@@ -9,9 +9,8 @@
 //! standby reports an offset that the writer had reached afterwards.
 //!
 //! - `position`, `status`, `view`, `report`: what the nodes have, and what follows from it. No IO.
-//! - `handover`, `restarts`, `terms`, `profile`: the view's rules for a planned change of writer, for several
-//!   restarts, for repeated failovers, and for the settings. No IO.
-//! - `process`, `server`, `files`, `growing_logs`, `checkpoint`: start the server, and restart it.
+//! - `profile`: the view's rules for the settings. No IO.
+//! - `process`, `server`, `files`, `stored`, `growing_logs`, `checkpoint`: start the server, and restart it.
 //! - `session`, `reconciler`, `settings`, `scripts`: observe the server, and bring it to the view's goal.
 //! - `peers`, `relay`, `outside`, `container`: the connections to other agents, and those of clients.
 //! - `client`, `snapshot`, `checks`: backups, restores, and what commands do without an agent.
@@ -26,7 +25,6 @@ mod client;
 mod container;
 mod files;
 mod growing_logs;
-mod handover;
 mod outside;
 mod peers;
 mod position;
@@ -35,7 +33,6 @@ mod profile;
 mod reconciler;
 mod relay;
 mod report;
-mod restarts;
 mod scripts;
 mod server;
 mod session;
@@ -44,7 +41,7 @@ mod settings;
 mod simulation;
 mod snapshot;
 mod status;
-mod terms;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -69,9 +66,9 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 pub use self::checks::check_snapshot;
-use self::handover::Stage;
 use self::relay::Unconfirmed;
 use self::scripts::Scripts;
+use self::view::handover::Stage;
 use self::view::{Access, Goal, Observation, View};
 
 /// Replaces [`TICK`] while [`View::is_at_rest`] holds. Writes and changes of the view are noticed without it.

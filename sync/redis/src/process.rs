@@ -18,6 +18,7 @@ use super::position::Position;
 use super::reconciler::Reconciler;
 use super::server;
 use super::settings::{self, Keeper};
+use super::stored::read_stored;
 use super::view::Local;
 use super::{Redis, blocking, files};
 use crate::Result;
@@ -204,7 +205,7 @@ impl Redis {
         let redis = self.clone();
         let replacing = blocking(move || -> Result<bool> {
             let directory = Directory::open(&redis.0.config.data_dir)?;
-            let term = server::read_stored(&directory)?.and_then(|stored| stored.term);
+            let term = read_stored(&directory)?.and_then(|stored| stored.term);
             let has_other_copy = redis.view().has_other_copy(term);
             Ok(has_other_copy && files::set_aside(&directory, "dump.rdb")?)
         });

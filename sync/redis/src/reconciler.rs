@@ -16,11 +16,12 @@ use tracing::info;
 
 use super::checkpoint::Checkpoint;
 use super::growing_logs::{GrowingLogs, REWRITE_FIELDS};
-use super::handover::Stage;
 use super::position::{Mark, Position, Stored};
 use super::profile::Profile;
 use super::session::{Info, Session};
 use super::settings::Keeper;
+use super::stored::store;
+use super::view::handover::Stage;
 use super::view::{BUSY_MAX, Goal, Observation};
 use super::{Redis, blocking, server};
 use crate::Result;
@@ -388,7 +389,7 @@ impl<'a> Reconciler<'a> {
     async fn store(&mut self, stored: Stored) -> Result<()> {
         let directory = self.directory.clone();
         let copy = stored.clone();
-        blocking(move || server::store(&directory, &copy)).await??;
+        blocking(move || store(&directory, &copy)).await??;
         self.stored = stored;
         Ok(())
     }

@@ -19,10 +19,10 @@ use tokio::time::sleep;
 use super::position::Stored;
 use super::session::{Info, Session};
 use super::settings::Keeper;
+use super::stored::{read_stored, store};
 use super::{Config, blocking, files};
 use crate::Result;
 
-const STORED_FILE: &str = "basic-agent.json";
 const SOCKET_FILE: &str = "basic-agent.sock";
 /// The name of the log's directory, and the stem of the other files, of a server that only reads its configuration.
 const PROBE: &str = "basic-agent-probe";
@@ -358,16 +358,6 @@ pub(super) fn warnings(directory: &Directory, info: &Info) -> Vec<Error> {
         );
     }
     warnings
-}
-
-pub(super) fn store(directory: &Directory, stored: &Stored) -> Result<()> {
-    directory.write(STORED_FILE, &serde_json::to_vec(stored)?)
-}
-
-pub(super) fn read_stored(directory: &Directory) -> Result<Option<Stored>> {
-    let json = directory.read(STORED_FILE)?;
-    // Data without a record is saved before it is replaced, so a corrupt file loses nothing.
-    Ok(json.map(|json| serde_json::from_slice(&json).unwrap_or_default()))
 }
 
 /// The package's server keeps the package's configuration, with its password and limits.

@@ -7,7 +7,8 @@ use basic_database_types::{Code, Error};
 
 use super::profile::{Memory, PATTERNS, Profile, Settings, count_acl_file_commands};
 use super::session::Session;
-use super::{blocking, files, server};
+use super::stored::read_stored;
+use super::{blocking, files};
 use crate::Result;
 
 const MEMORY_FILE: &str = "basic-agent-settings.json";
@@ -42,9 +43,7 @@ impl Keeper {
         let mut memory = stored.clone();
         memory.restart(configured.with_log());
         // An earlier release stored no settings and let the nodes differ, and which one is right is not known.
-        if json.is_empty()
-            && server::read_stored(&directory)?.is_some_and(|stored| stored.term.is_some())
-        {
+        if json.is_empty() && read_stored(&directory)?.is_some_and(|stored| stored.term.is_some()) {
             memory.keep_all();
         }
         Ok(Self {

@@ -11,8 +11,8 @@ use basic_writer::simulation::{Entry, Model, RESUMPTION_MAX, index, seconds};
 use basic_writer::{Quorum, TICK, Version};
 
 use super::checkpoint::Checkpoint;
-use super::handover::{Role, Stage};
 use super::position::{Mark, Position, Stored};
+use super::view::handover::{Role, Stage};
 use super::view::{Access, Goal, Local, Observation, View, is_same_term};
 
 type World = basic_writer::simulation::World<Node>;

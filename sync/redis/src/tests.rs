@@ -12,7 +12,7 @@ use super::position::{Mark, Position, Stored};
 use super::profile::{Memory, Settings, count_acl_file_commands};
 use super::session::Info;
 use super::status::Status;
-use super::terms::Terms;
+use super::view::terms::Terms;
 use super::view::{Observation, View};
 
 fn term(term: u64) -> Version {

@@ -1,4 +1,11 @@
 //! What this node knows about every node's server, and what follows from it. No IO.
+//!
+//! `handover`, `restarts` and `terms` have the rules for a planned change of writer, for several restarts, and for
+//! repeated failovers.
+
+pub(super) mod handover;
+mod restarts;
+pub(super) mod terms;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,12 +15,12 @@ use basic_database::state::view::Shutdown;
 use basic_database_types::{Error, Member};
 use basic_writer::{Election, Phase, Quorum, Record, Report, Reports, Store, Version};
 
-use super::handover::{Handover, Role, Stage};
+use self::handover::{Handover, Role, Stage};
+use self::restarts::Restarts;
+use self::terms::Terms;
 use super::position::{Extent, Mark, Position, Stored};
 use super::profile::Profile;
-use super::restarts::Restarts;
 use super::status::Status;
-use super::terms::Terms;
 
 /// An observation that is older than this is dropped, so the node reports no position, ...
 const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(3);

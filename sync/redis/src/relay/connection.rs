@@ -15,7 +15,7 @@ use super::buffers::{BUFFERED_MAX, Outbox, poll_fill};
 use super::conversation::Conversation;
 use super::held::Held;
 use crate::Redis;
-use crate::handover::{Role, Stage};
+use crate::view::handover::{Role, Stage};
 
 pub(super) struct Connection {
     redis: Redis,

@@ -13,7 +13,7 @@ use super::cursors::Cursors;
 use super::dialogue::{Dialogue, Reply};
 use super::resp::{Part, Piece, Splitter};
 use super::state::{Blocking, Change, State};
-use crate::handover::{Role, Stage};
+use crate::view::handover::{Role, Stage};
 
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 const DISCARD: &[u8] = b"*1\r\n$7\r\nDISCARD\r\n";

@@ -8,9 +8,9 @@ use super::ledger::Ledger;
 use super::resp::{COMMAND_BYTES_MAX, Part, Piece, Splitter};
 use super::state::Blocking;
 use super::unconfirmed::Unconfirmed;
-use crate::handover::{Role, Stage};
 use crate::scripts::Scripts;
 use crate::session::encode;
+use crate::view::handover::{Role, Stage};
 
 const UNBLOCKED: &str = "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 

@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use basic_writer::{Node, Phase, Record, Reports};
 
-use super::position::{Extent, Position};
-use super::view::{View, is_same_term};
+use super::{View, is_same_term};
+use crate::position::{Extent, Position};
 
 /// How long a restarted writer waits for a standby, and restarted standbys for the writer.
 const STANDBY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(super) struct Restarts {
+pub(crate) struct Restarts {
     waiting_since: Option<Instant>,
     is_overdue: bool,
     /// The wait is for the writer, and not for a standby.
@@ -26,18 +26,18 @@ pub(super) struct Restarts {
     /// All holders had reported by then. A holder that has copied the data since looks as if it had not restarted.
     is_certain: bool,
     /// The holders without which the writer has resumed, until they are in sync.
-    pub(super) passed_over: BTreeSet<String>,
+    pub(crate) passed_over: BTreeSet<String>,
 }
 
 impl Restarts {
     /// Whether this server must keep its data until it is known whether the data must be saved.
-    pub(super) fn hesitates(&self) -> bool {
+    pub(crate) fn hesitates(&self) -> bool {
         self.is_outranked && self.waiting_since.is_some() && !self.is_overdue
     }
 }
 
 impl View {
-    pub(super) fn follow_restarts(&mut self, now: Instant) {
+    pub(crate) fn follow_restarts(&mut self, now: Instant) {
         let Some(record) = self.quorum.record_in_use() else {
             return;
         };
@@ -89,7 +89,7 @@ impl View {
 
     /// Once the wait is over, lets the restarted writer count as having every write. Without it, and in a cache, all
     /// holders do.
-    pub(super) fn vouch(&self, reports: &mut Reports<Position>) {
+    pub(crate) fn vouch(&self, reports: &mut Reports<Position>) {
         let Some(record) = self.record().filter(|_| self.restarts.is_overdue) else {
             return;
         };
@@ -106,12 +106,12 @@ impl View {
     }
 
     /// Whether an empty server may be the writer, although absent nodes may have data.
-    pub(super) fn resumes_empty(&self) -> bool {
+    pub(crate) fn resumes_empty(&self) -> bool {
         self.local.is_cache && self.restarts.is_overdue
     }
 
     /// Whether this server may have acknowledged writes that its source lacks.
-    pub(super) fn may_have_lost_writes(&self) -> bool {
+    pub(crate) fn may_have_lost_writes(&self) -> bool {
         let position = &self.local.position;
         let is_passed_over = (self.source())
             .is_some_and(|source| source.passed_over.contains(&self.quorum.node.name))
@@ -121,7 +121,7 @@ impl View {
     }
 
     /// Whether this node may start empty, because another holder has the data that its files had.
-    pub(super) fn has_other_copy(&self, term: Option<basic_writer::Version>) -> bool {
+    pub(crate) fn has_other_copy(&self, term: Option<basic_writer::Version>) -> bool {
         let has_copy = |node: &Node| {
             let position = self.position_of(node).filter(|_| *node != self.quorum.node);
             position.is_some_and(|position| position.is_current && position.term >= term)

@@ -7,7 +7,7 @@ use basic_database_types::{Code, Error};
 use basic_writer::{Phase, Record};
 use tracing::{info, warn};
 
-use super::view::View;
+use super::View;
 
 /// Failovers count for this long.
 const WINDOW: Duration = Duration::from_secs(30);
@@ -22,7 +22,7 @@ const RETURN_BACKOFF_MAX: Duration = Duration::from_secs(16);
 const TROUBLE_AGE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(super) struct Terms {
+pub(crate) struct Terms {
     /// When the recent terms began that no handover preceded.
     failovers: VecDeque<Instant>,
     last_cause: String,
@@ -32,7 +32,7 @@ pub(super) struct Terms {
 }
 
 impl Terms {
-    pub(super) fn add_failover(&mut self, cause: String, now: Instant) {
+    pub(crate) fn add_failover(&mut self, cause: String, now: Instant) {
         if self.failovers.len() == FAILOVERS_MAX {
             self.failovers.pop_front();
         }
@@ -40,7 +40,7 @@ impl Terms {
         self.last_cause = cause;
     }
 
-    pub(super) fn problem(&self) -> Option<Error> {
+    pub(crate) fn problem(&self) -> Option<Error> {
         (self.failovers.len() >= FLAPPING_MIN).then(|| {
             let message = format!(
                 "its writer keeps changing, last because {}",
@@ -51,7 +51,7 @@ impl Terms {
     }
 
     /// Whether a takeover must wait.
-    pub(super) fn delays_takeover(&self, now: Instant) -> bool {
+    pub(crate) fn delays_takeover(&self, now: Instant) -> bool {
         let excess = (self.failovers.len() + 1).saturating_sub(FLAPPING_MIN);
         self.is_within(
             Duration::from_secs(excess as u64).min(TAKEOVER_BACKOFF_MAX),
@@ -60,7 +60,7 @@ impl Terms {
     }
 
     /// Whether a handover that nothing forces must wait.
-    pub(super) fn delays_return(&self, now: Instant) -> bool {
+    pub(crate) fn delays_return(&self, now: Instant) -> bool {
         let count = self.failovers.len();
         count > 1 && self.is_within(Duration::from_secs(1 << count).min(RETURN_BACKOFF_MAX), now)
     }
@@ -74,7 +74,7 @@ impl Terms {
 
 impl View {
     /// Call this before the view enters the record's term.
-    pub(super) fn note_new_term(&mut self, now: Instant) {
+    pub(crate) fn note_new_term(&mut self, now: Instant) {
         let Some(record) = self.quorum.record_in_use() else {
             return;
         };
@@ -106,7 +106,7 @@ impl View {
     }
 
     /// Remembers what is wrong with the writer, which may have recovered by the time it is replaced.
-    pub(super) fn watch_writer(&mut self, now: Instant) {
+    pub(crate) fn watch_writer(&mut self, now: Instant) {
         self.terms.failovers.retain(|at| now < *at + WINDOW);
         let Some(record) = self.record() else {
             return;
@@ -130,7 +130,7 @@ impl View {
     }
 
     /// Whether this node's proposal waits for the backoff.
-    pub(super) fn backs_off(&self, proposal: &Record, now: Instant) -> bool {
+    pub(crate) fn backs_off(&self, proposal: &Record, now: Instant) -> bool {
         let current = self
             .record()
             .filter(|record| record.version.same_group(&proposal.version));

@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::status::Status;
-use super::view::{View, is_same_term};
+use super::{View, is_same_term};
+use crate::status::Status;
 
 /// The writer waits this long in any case, for the connections whose replies cannot be counted.
 const DRAIN_MIN: Duration = Duration::from_millis(200);
@@ -20,7 +20,7 @@ const LOSSY_DRAIN_MAX: Duration = Duration::from_millis(500);
 const RESUMPTION_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     /// Commands wait, and no connection moves.
     #[default]
     Closed,
@@ -35,7 +35,7 @@ pub(super) enum Stage {
 
 /// What a connection does, for which a stage must wait.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Role {
+pub(crate) enum Role {
     /// The connection may have a command in flight.
     Sending,
     /// The connection is subscribed or blocked on the old writer, ...
@@ -45,7 +45,7 @@ pub(super) enum Role {
 }
 
 #[derive(Default)]
-pub(super) struct Handover {
+pub(crate) struct Handover {
     /// The number of connections in each role.
     connections: [usize; 3],
     draining_since: Option<Instant>,
@@ -60,13 +60,13 @@ enum Resumption {
 }
 
 impl Stage {
-    pub(super) fn is_draining(self) -> bool {
+    pub(crate) fn is_draining(self) -> bool {
         matches!(self, Self::Draining | Self::Quiet)
     }
 }
 
 impl Handover {
-    pub(super) fn change_role(&mut self, from: Option<Role>, to: Option<Role>) {
+    pub(crate) fn change_role(&mut self, from: Option<Role>, to: Option<Role>) {
         if let Some(role) = from {
             self.connections[role as usize] -= 1;
         }
@@ -75,16 +75,16 @@ impl Handover {
         }
     }
 
-    pub(super) fn has(&self, role: Role) -> bool {
+    pub(crate) fn has(&self, role: Role) -> bool {
         self.connections[role as usize] > 0
     }
 
-    pub(super) fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         self.draining_since.is_some()
     }
 
     /// Whether this node keeps the others from [`Stage::Quiet`].
-    pub(super) fn is_sending(&self, now: Instant) -> bool {
+    pub(crate) fn is_sending(&self, now: Instant) -> bool {
         self.has(Role::Sending) && self.awaits_clients(SENDING_MAX, now)
     }
 
@@ -106,7 +106,7 @@ impl Handover {
 
 impl View {
     /// Whether a planned handover has named its successor, whose server is sound and is about to open.
-    pub(super) fn awaits_successor(&self) -> bool {
+    pub(crate) fn awaits_successor(&self) -> bool {
         let successor = self
             .record()
             .and_then(|record| self.status(&record.writer.name));
@@ -118,7 +118,7 @@ impl View {
     }
 
     /// `is_open` is whether the writer accepts commands.
-    pub(super) fn stage(&self, is_open: bool) -> Stage {
+    pub(crate) fn stage(&self, is_open: bool) -> Stage {
         let version = self.record().map(|record| record.version);
         let is_quiet = |node: &Status| node.version == version && !node.is_sending;
         match (is_open, self.handover.resumption) {
@@ -130,7 +130,7 @@ impl View {
         }
     }
 
-    pub(super) fn follow_drain(&mut self, now: Instant) {
+    pub(crate) fn follow_drain(&mut self, now: Instant) {
         let draining = self.record().filter(|record| record.successor().is_some());
         let Some(record) = draining else {
             self.handover.draining_since = None;
@@ -148,7 +148,7 @@ impl View {
         self.handover.resumption = Some(Resumption::Due);
     }
 
-    pub(super) fn follow_resumption(&mut self, now: Instant) {
+    pub(crate) fn follow_resumption(&mut self, now: Instant) {
         let until = match self.handover.resumption {
             Some(Resumption::Due) if self.access().is_open => now + RESUMPTION_MAX,
             Some(Resumption::Until(until)) => until,
@@ -162,7 +162,7 @@ impl View {
     }
 
     /// Whether the writer must not hand over yet.
-    pub(super) fn delays_handover(&self, now: Instant) -> bool {
+    pub(crate) fn delays_handover(&self, now: Instant) -> bool {
         let handover = &self.handover;
         let is_leading = self.is_leading();
         let successor = self
