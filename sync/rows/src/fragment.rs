@@ -9,7 +9,7 @@
 
 use std::ops::Range;
 
-use crate::engine::Dialect;
+use crate::dialect::Dialect;
 
 /// The keywords, types and functions that may precede a parenthesis.
 const CALLABLE: &str = "\

@@ -6,7 +6,8 @@
 //! one SQL transaction. `agent/docs/extras/database-internals.md` has the reasons and the formats.
 //!
 //! From the inside out:
-//! - `value`, `vector`, `record`, `multiset`, `schema`, `history`, `object`, `fragment`: data and merge rules, without IO.
+//! - `value`, `vector`, `record`, `multiset`, `schema` with its `history`, `object`, `dialect`, `fragment`:
+//!   data and merge rules, without IO.
 //! - `codec`, `spool`, `error`: the binary encoding, long sequences in bounded memory, and the errors.
 //! - `engine`: everything that differs between database engines.
 //! - `dump`: whole copies made with the engines' own tools, for backups.
@@ -21,13 +22,13 @@
 
 mod cluster;
 mod codec;
+mod dialect;
 mod dump;
 mod engine;
 mod error;
 mod fragment;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
-mod history;
 mod multiset;
 mod object;
 mod record;

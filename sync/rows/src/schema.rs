@@ -1,12 +1,14 @@
 //! The structure of tables, and which changes to it other nodes can follow.
 
+pub(crate) mod history;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use basic_database_types::{Code, Error};
 use serde::{Deserialize, Serialize};
 
-use crate::history::History;
+use self::history::History;
 use crate::object::Object;
 use crate::value::{Key, Row, Value, hash};
 use crate::vector::Dot;
@@ -559,7 +561,7 @@ impl Table {
             return self.stored().count() == next.stored().count()
                 && self.stored().zip(next.stored()).all(is_same);
         }
-        let renames = crate::history::possible_renames(self, next);
+        let renames = history::possible_renames(self, next);
         let is_same = |(old, new): (&Column, &Column)| {
             old.family() == new.family()
                 && !old.loses_labels(new)

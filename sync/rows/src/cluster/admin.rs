@@ -11,8 +11,8 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::view::View;
+use super::view::writer::HANDOVER_TIMEOUT;
 use super::wire::Request;
-use super::writer::HANDOVER_TIMEOUT;
 use super::{Database, TICK, blocking};
 use crate::engine::HasDialect;
 use crate::error::Result;

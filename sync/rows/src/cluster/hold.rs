@@ -1,20 +1,18 @@
 //! Write requests: admission to the writer, and holding the response until it is replicated.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use basic_database_types::{Code, Error};
 use basic_writer::Version;
-use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout, timeout_at};
 
 use super::Database;
 use super::peers::unreachable;
 use super::view::View;
+use super::view::fencing::unacknowledged;
+use super::view::writer::HANDOVER_TIMEOUT;
 use super::wire::Request;
-use super::writer::HANDOVER_TIMEOUT;
 use crate::error::Result;
 
 /// Writes that may wait for a writer.
@@ -46,24 +44,6 @@ pub enum Acknowledgement {
     Pending,
     /// The client must not see the response, because a failover could lose the write.
     Unknown(Error),
-}
-
-/// Lets responses share flush requests: one that starts after a response has arrived covers it.
-pub(super) struct Flushes {
-    slots: Semaphore,
-    requested: AtomicU64,
-    /// The last ticket that was replicated, and under which record.
-    completed: Mutex<(u64, Option<Version>)>,
-}
-
-impl Default for Flushes {
-    fn default() -> Self {
-        Self {
-            slots: Semaphore::new(6),
-            requested: AtomicU64::new(0),
-            completed: Mutex::default(),
-        }
-    }
 }
 
 impl Database {
@@ -234,13 +214,6 @@ impl Permit {
             }
         }
     }
-}
-
-pub(super) fn unacknowledged(cause: &str) -> Error {
-    Error::new(
-        Code::Unacknowledged,
-        format!("the write may or may not take effect, because {cause}"),
-    )
 }
 
 impl Drop for Permit {

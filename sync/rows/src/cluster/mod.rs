@@ -4,10 +4,7 @@ mod admin;
 mod backup;
 mod barrier;
 mod bootstrap;
-mod exposure;
-mod fencing;
 mod hold;
-mod keyless;
 mod lifecycle;
 mod link;
 mod peers;
@@ -25,7 +22,6 @@ mod tests;
 mod view;
 mod wire;
 mod worker;
-mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -2,17 +2,17 @@
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use basic_database_types::{Code, Error, Stream};
 use basic_os::pace;
-use basic_writer::frame;
+use basic_writer::{Version, frame};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use super::Database;
-use super::hold::Flushes;
 use super::view::{Status, View};
 use super::wire::{Connection, Request, broken};
 use crate::engine::HasDialect;
@@ -31,6 +31,24 @@ const IDLE_CONNECTIONS_MAX: usize = 8;
 pub(super) struct Client {
     idle: Mutex<Vec<Connection>>,
     pub(super) flushes: Flushes,
+}
+
+/// Lets responses share flush requests: one that starts after a response has arrived covers it.
+pub(super) struct Flushes {
+    pub(super) slots: Semaphore,
+    pub(super) requested: AtomicU64,
+    /// The last ticket that was replicated, and under which record.
+    pub(super) completed: Mutex<(u64, Option<Version>)>,
+}
+
+impl Default for Flushes {
+    fn default() -> Self {
+        Self {
+            slots: Semaphore::new(6),
+            requested: AtomicU64::new(0),
+            completed: Mutex::default(),
+        }
+    }
 }
 
 impl Database {

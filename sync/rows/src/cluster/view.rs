@@ -1,4 +1,13 @@
 //! What this node knows about every node's database, and what follows from it. No IO.
+//!
+//! - `writer`, `fencing`: who writes, without a writer record and under one.
+//! - `exposure`: for how long the writer may have had commits that no standby has.
+//! - `keyless`: when tables without a key are replicated.
+
+mod exposure;
+pub(super) mod fencing;
+pub(super) mod keyless;
+pub(super) mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,10 +17,10 @@ use basic_database_types::{Error, Member, State};
 use basic_writer::{Quorum, Record, Reports, Store};
 use serde::{Deserialize, Serialize};
 
-use super::exposure::Exposure;
-use super::fencing::{Fencing, Vote};
-use super::keyless::Multisets;
-use super::writer::{Claim, Election};
+use self::exposure::Exposure;
+use self::fencing::{Fencing, Vote};
+use self::keyless::Multisets;
+use self::writer::{Claim, Election};
 use crate::Config;
 use crate::engine::HasDialect;
 use crate::replica::Lineage;

@@ -14,11 +14,11 @@ use tracing::{debug, info, warn};
 
 use super::Database;
 use super::bootstrap::Course;
-use super::keyless::Multisets;
 use super::lifecycle::{Event, Failure, GRACE, Size, Stage, pauses};
 use super::schedule::Schedule;
 use super::sharing::{Mark, Sharing};
 use super::stray::StrayWrites;
+use super::view::keyless::Multisets;
 use crate::codec;
 use crate::error::Result;
 use crate::replica::{Delta, Former, Journal, Replica};

@@ -12,10 +12,11 @@ use std::time::Duration;
 use basic_database_types::{Code, DatabaseUrl, Error};
 use tokio::runtime::Runtime;
 
-pub(crate) use dialect::{Dialect, Event, HasDialect, Mode, Sql, joined};
+pub(crate) use dialect::{Event, Mode, Sql, joined};
 
+pub(crate) use crate::dialect::{Dialect, HasDialect};
 use crate::error::Result;
-use crate::history::{Change, Rename, shared};
+use crate::schema::history::{Change, Rename, shared};
 use crate::schema::{Catalog, Column, Local, Part, PartKind, Reading, Sequence, Table};
 use crate::value::Value;
 

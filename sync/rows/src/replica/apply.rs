@@ -5,7 +5,7 @@ use basic_database_types::{Code, Error};
 use super::audit::Trust;
 use super::conflicts::{OnConflict, Work};
 use super::merge::Merging;
-use super::migrate::Migration;
+use super::migrate::{Migration, exclusions_differ};
 use super::objects::Pass;
 use super::rows::Pair;
 use super::shadow::Shadow;
@@ -383,10 +383,4 @@ impl Replica {
         }
         Ok(())
     }
-}
-
-pub(super) fn exclusions_differ(label: &str) -> Error {
-    let error =
-        Error::new(Code::SchemaConflict, "it is replicated on some nodes only").table(label);
-    error.next("give all nodes the same [database] exclude")
 }

@@ -13,8 +13,7 @@ use std::slice::from_ref;
 
 use basic_database_types::{Code, Error};
 
-use super::keyless::Deletions;
-use super::merge::collision;
+use super::deletions::Deletions;
 use super::shadow::{STAGED, Shadow, project};
 use super::{Replica, grouped};
 use crate::engine::{Sql, joined};
@@ -360,4 +359,10 @@ impl Replica {
         }
         Ok(())
     }
+}
+
+pub(super) fn collision() -> Error {
+    let message =
+        "changes from before the last failover collide with later ones; the writer rolls them back";
+    Error::new(Code::Collision, message)
 }

@@ -9,7 +9,7 @@ use super::audit::Trust;
 use super::{Replica, now_micros};
 use crate::engine::Mode;
 use crate::error::Result;
-use crate::history::{Change, Rename, possible_renames};
+use crate::schema::history::{Change, Rename, possible_renames};
 use crate::schema::{Column, Entry, Epoch, Local, Table, table_id};
 use crate::value::Value;
 

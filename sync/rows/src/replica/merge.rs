@@ -10,9 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use basic_database_types::{Code, Error};
-
-use super::conflicts::Work;
+use super::conflicts::{Work, collision};
 use super::overwritten::{Loss, Overwritten};
 use super::{Head, Replica, now_micros};
 use crate::error::Result;
@@ -126,10 +124,4 @@ impl Replica {
 /// Whether `holder` is known to have had a change that `other` lacked.
 fn is_unseen(stamp: Stamp, holder: &Head, other: &Head) -> bool {
     (other.clocks.of(stamp.origin) + 1..=holder.clocks.of(stamp.origin)).contains(&stamp.micros)
-}
-
-pub(super) fn collision() -> Error {
-    let message =
-        "changes from before the last failover collide with later ones; the writer rolls them back";
-    Error::new(Code::Collision, message)
 }

@@ -7,17 +7,15 @@ use std::sync::Arc;
 
 use basic_database_types::{Code, Error};
 
-use super::apply::exclusions_differ;
 use super::audit::Trust;
-use super::conflicts::Work;
+use super::conflicts::{Work, collision};
 use super::delta::Header;
-use super::merge::collision;
 use super::objects::Pass;
 use super::{Merge, Replica};
 use crate::engine::{Mode, Phase};
 use crate::error::Result;
 use crate::fragment;
-use crate::history::{self, Change, History};
+use crate::schema::history::{self, Change, History};
 use crate::schema::{Entry, Epoch, PREFIX, PartKind, Table, table_id};
 use crate::vector::{Dot, Vector};
 
@@ -582,4 +580,10 @@ impl Replica {
             this.run_phase(missing.iter().copied(), Phase::Reference)
         })
     }
+}
+
+pub(super) fn exclusions_differ(label: &str) -> Error {
+    let error =
+        Error::new(Code::SchemaConflict, "it is replicated on some nodes only").table(label);
+    error.next("give all nodes the same [database] exclude")
 }

@@ -8,7 +8,7 @@ use super::audit::Trust;
 use super::migrate::{Rows, Step};
 use crate::engine::Phase;
 use crate::error::Result;
-use crate::history::{Change, replayed};
+use crate::schema::history::{Change, replayed};
 use crate::schema::{Column, Part, PartKind, Table};
 
 impl Replica {

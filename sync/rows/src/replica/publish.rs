@@ -11,7 +11,7 @@ use super::audit::Trust;
 use super::{Replica, now_micros};
 use crate::engine::Mode;
 use crate::error::Result;
-use crate::history::Change;
+use crate::schema::history::Change;
 use crate::schema::{Entry, Epoch, Local, PREFIX, Table, table_id};
 
 /// A local change to one table.

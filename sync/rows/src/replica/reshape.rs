@@ -7,7 +7,7 @@ use super::audit::Trust;
 use super::migrate::{Rows, Step};
 use crate::engine::Edits;
 use crate::error::Result;
-use crate::history::{Change, Rename};
+use crate::schema::history::{Change, Rename};
 use crate::schema::{Entry, PartKind, Table};
 use crate::vector::Vector;
 

@@ -2,22 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use std::ops::Range;
-
 use basic_database_types::{Code, Error};
 
+use super::chunks::chunks;
 use super::shadow::{Shadow, record_id};
 use super::{Replica, grouped};
 use crate::engine::{Mode, Sql, joined};
 use crate::error::Result;
 use crate::record::Record;
 use crate::schema::{Column, Kind, Table};
-use crate::spool::PAGE_BYTES;
 use crate::value::{Key, Row, Value};
 use crate::vector::Dot;
-
-/// A statement is closed at this many parameters, well below every engine's limit.
-const PARAMS_MAX: usize = 4000;
 
 /// What the table and the shadow hold under one key.
 pub(super) struct Pair {
@@ -66,22 +61,6 @@ impl Pair {
             .collect();
         (!names.is_empty()).then_some(names)
     }
-}
-
-/// Splits rows into statements of bounded size.
-pub(super) fn chunks(rows: &[Vec<Value>]) -> Vec<Range<usize>> {
-    let (mut chunks, mut start, mut size) = (Vec::new(), 0, 0);
-    for (index, row) in rows.iter().enumerate() {
-        let bytes: usize = row.iter().map(|value| value.bytes().len()).sum();
-        if index > start && (size + bytes > PAGE_BYTES || (index - start) * row.len() >= PARAMS_MAX)
-        {
-            chunks.push(start..index);
-            (start, size) = (index, 0);
-        }
-        size += bytes;
-    }
-    chunks.extend((start < rows.len()).then_some(start..rows.len()));
-    chunks
 }
 
 pub(super) fn key_of(table: &Table, row: &Row) -> Key {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::is_combining_mark;
 
-use super::rows::chunks;
+use super::chunks::chunks;
 use super::{Replica, now_micros};
 use crate::codec;
 use crate::engine::{Dialect, Engine, Select, Sql, columns};

@@ -11,8 +11,8 @@ use tokio_postgres::{Client, Statement};
 
 use super::{Blocking, Dialect, Edits, Engine, Event, Phase, Select, Sink, joined};
 use crate::error::Result;
-use crate::history::Change;
 use crate::object::Object;
+use crate::schema::history::Change;
 use crate::schema::{Catalog, Column, Kind, Local, Reading, Sequence, Table};
 use crate::value::Value;
 

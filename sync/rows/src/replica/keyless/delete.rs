@@ -3,7 +3,6 @@
 //! Each DELETE names a row's values, and without an index it scans the table. So once a delta's
 //! deletions have taken about as long as writing the whole table would, the table is refilled instead.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use basic_database_types::{Code, Error};
@@ -11,6 +10,7 @@ use basic_database_types::{Code, Error};
 use crate::error::Result;
 use crate::replica::audit::drift;
 use crate::replica::conflicts::Work;
+use crate::replica::deletions::Cost;
 use crate::replica::{Replica, grouped};
 use crate::schema::{Kind, Table};
 use crate::value::Row;
@@ -18,16 +18,6 @@ use crate::value::Row;
 /// Deletions that take less are never worth counting the table's rows.
 const BUDGET_MIN: Duration = Duration::from_millis(100);
 const REFILL_TIME_PER_ROW: Duration = Duration::from_micros(20);
-
-/// By table id, what the deletions of one transaction have cost.
-#[derive(Default)]
-pub(in crate::replica) struct Deletions(BTreeMap<u64, Cost>);
-
-#[derive(Default)]
-struct Cost {
-    spent: Duration,
-    budget: Option<Duration>,
-}
 
 impl Replica {
     /// Deletes one copy for each of `rows`. Returns false if the table must be refilled instead.

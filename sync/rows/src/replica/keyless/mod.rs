@@ -14,7 +14,6 @@ use std::mem;
 use basic_database_types::{Code, Error};
 
 pub(super) use capture::Logs;
-pub(super) use delete::Deletions;
 
 use super::Replica;
 use super::delta::Header;

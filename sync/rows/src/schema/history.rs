@@ -14,7 +14,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::schema::{Column, Table, column_id};
+use super::{Column, Table, column_id};
 use crate::vector::{Dot, Vector};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

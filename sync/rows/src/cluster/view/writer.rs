@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use basic_database_types::{Code, Consent, Error, State};
 use serde::{Deserialize, Serialize};
 
-use super::view::{Status, View};
+use super::{Status, View};
 use crate::error::Result;
 use crate::vector::Vector;
 
@@ -21,40 +21,40 @@ const FAILOVER_DELAY: Duration = Duration::from_millis(400);
 /// A paused writer has writes that no other node has, so it gets time for a restart.
 const PAUSED_FAILOVER_DELAY: Duration = Duration::from_secs(60);
 /// How long a handover waits for slow requests and for catching up.
-pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
+pub(in crate::cluster) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Claim {
+pub(in crate::cluster) struct Claim {
     /// Raised with a majority, so that the majority's writer stays when a partition heals.
-    pub(super) term: u64,
+    pub(in crate::cluster) term: u64,
     /// Raised without one.
     round: u64,
     /// An operator has allowed writes without a majority.
     forced: bool,
-    pub(super) node: String,
+    pub(in crate::cluster) node: String,
 }
 
 #[derive(Default)]
-pub(super) struct Election {
+pub(in crate::cluster) struct Election {
     vacant_since: Option<Instant>,
-    pub(super) handover: Option<Handover>,
+    pub(in crate::cluster) handover: Option<Handover>,
     /// The former writer may hold commits that have not arrived.
-    pub(super) after_failure: bool,
+    pub(in crate::cluster) after_failure: bool,
     peers: usize,
     /// The writer had writes that no other node could get, when it was last in office.
     paused: bool,
 }
 
-pub(super) struct Handover {
+pub(in crate::cluster) struct Handover {
     began: Instant,
     /// What each peer had when the last request to the former writer ended.
     targets: Option<BTreeMap<String, Vector>>,
     /// The worker has checked the id stride.
-    pub(super) prepared: bool,
+    pub(in crate::cluster) prepared: bool,
 }
 
 impl Claim {
-    pub(super) fn new(term: u64, node: &str) -> Self {
+    pub(in crate::cluster) fn new(term: u64, node: &str) -> Self {
         Self {
             term,
             node: node.to_owned(),
@@ -64,11 +64,11 @@ impl Claim {
 }
 
 impl View {
-    pub(super) fn is_writer(&self) -> bool {
+    pub(in crate::cluster) fn is_writer(&self) -> bool {
         self.own.writer() == Some(&self.config.node)
     }
 
-    pub(super) fn elect(&mut self, now: Instant) {
+    pub(in crate::cluster) fn elect(&mut self, now: Instant) {
         let remembered = self
             .membership
             .remembered
@@ -99,7 +99,7 @@ impl View {
     }
 
     /// Publishes where this proxy has requests in flight, other than at the open writer.
-    pub(super) fn note_requests(&mut self, open: Option<String>) {
+    pub(in crate::cluster) fn note_requests(&mut self, open: Option<String>) {
         let requests = self.in_flight.iter();
         let former = requests.filter(|(node, count)| **count > 0 && open.as_ref() != Some(node));
         self.own.writing_to = former.map(|(node, _)| node.clone()).collect();
@@ -109,7 +109,7 @@ impl View {
     }
 
     /// Whether this node no longer takes writes, and the last requests to it have ended.
-    pub(super) fn has_stopped_writing(&self) -> bool {
+    pub(in crate::cluster) fn has_stopped_writing(&self) -> bool {
         let node = &self.config.node;
         !self.own.open
             && self.in_flight.get(node).is_none_or(|count| *count == 0)
@@ -120,7 +120,7 @@ impl View {
     }
 
     /// The other nodes that would keep the writer's role, the in-sync standbys first.
-    pub(super) fn successors(&self) -> Vec<String> {
+    pub(in crate::cluster) fn successors(&self) -> Vec<String> {
         let is_standby = |node: &String| {
             self.record()
                 .is_some_and(|record| record.standbys.iter().any(|it| it.name == *node))
@@ -134,7 +134,12 @@ impl View {
     }
 
     /// Proposes `node` as the writer.
-    pub(super) fn appoint(&mut self, node: &str, consent: Consent, now: Instant) -> Result<()> {
+    pub(in crate::cluster) fn appoint(
+        &mut self,
+        node: &str,
+        consent: Consent,
+        now: Instant,
+    ) -> Result<()> {
         if let Some(refusal) = self.blocked_election().filter(|_| !consent.overrides()) {
             return Err(refusal);
         }
@@ -186,7 +191,7 @@ impl View {
     }
 
     /// After a promotion the writer repeats its handover, which fetches the last imported rows and checks the ids.
-    pub(super) fn set_link(&mut self, link: Option<super::Link>) {
+    pub(in crate::cluster) fn set_link(&mut self, link: Option<crate::cluster::Link>) {
         let standby = link.as_ref().is_some_and(|link| link.standby.is_some());
         if std::mem::replace(&mut self.own.standby, standby) && !standby {
             (self.own.open, self.election.handover) = (false, None);
@@ -197,7 +202,7 @@ impl View {
     }
 
     /// Where a write goes now: to one node, or to any. `None` means wait.
-    pub(super) fn route_write(&self) -> Option<Result<Option<String>>> {
+    pub(in crate::cluster) fn route_write(&self) -> Option<Result<Option<String>>> {
         if let Some(reason) = self.link.as_ref().and_then(|link| link.standby.as_ref()) {
             let next = "write to the primary, or run `basic-agent link promote`";
             return Some(Err(Error::new(Code::NoWriter, reason).next(next)));
@@ -246,7 +251,7 @@ impl View {
                 || self.nodes().any(|(_, status)| status.needs_majority))
     }
 
-    pub(super) fn is_candidate(&self, status: &Status) -> bool {
+    pub(in crate::cluster) fn is_candidate(&self, status: &Status) -> bool {
         status.is_ready()
             && status.healthy
             && status.accepting
@@ -310,7 +315,7 @@ impl View {
         }));
     }
 
-    pub(super) fn adopt(&mut self, claim: Option<Claim>) {
+    pub(in crate::cluster) fn adopt(&mut self, claim: Option<Claim>) {
         if let Some(claim) = claim
             .as_ref()
             .filter(|claim| self.own.writer() != Some(&claim.node))

@@ -4,24 +4,24 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::view::{Status, View};
+use super::{Status, View};
 
 /// What a status says about multisets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Multisets {
+pub(in crate::cluster) struct Multisets {
     /// Upgrade from 0.2.0: always true, or that release replicates no new table without a key.
-    pub(super) is_known: bool,
+    pub(in crate::cluster) is_known: bool,
     /// Upgrade from 0.2.0: the same, in a cluster with a link.
-    pub(super) is_known_to_link: bool,
+    pub(in crate::cluster) is_known_to_link: bool,
     /// The tables that are not replicated only because they have no key.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) waiting: BTreeSet<String>,
+    pub(in crate::cluster) waiting: BTreeSet<String>,
 }
 
 impl View {
     /// Whether the cluster has a fenced writer, or is about to elect one.
-    pub(super) fn expects_fence(&self) -> bool {
+    pub(in crate::cluster) fn expects_fence(&self) -> bool {
         // The status has no vote until the writer record is loaded.
         let is_required = self.config.require_majority && !self.config.writes_anywhere;
         is_required || self.wants_record() || self.record().is_some()
@@ -29,7 +29,7 @@ impl View {
 
     /// The waiting tables whose rows this node makes the cluster's. The writer does that, unless only
     /// one other node has rows in the table.
-    pub(super) fn multisets_to_start(&self) -> BTreeSet<String> {
+    pub(in crate::cluster) fn multisets_to_start(&self) -> BTreeSet<String> {
         let is_ready = |node| self.peers.get(node).is_some_and(Status::is_ready);
         let members = self.membership.others.iter();
         let mut present = members.filter(|(_, member)| !member.left);

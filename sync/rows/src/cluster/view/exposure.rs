@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::view::View;
+use super::View;
 use crate::vector::Vector;
 
 /// With older evidence, the writer no longer claims that a standby has its commits.
@@ -14,7 +14,7 @@ const AGE_MAX: Duration = Duration::from_secs(2);
 const CAPTURE_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
-pub(super) struct Exposure {
+pub(in crate::cluster) struct Exposure {
     latest: Option<Capture>,
     /// The capture that a standby must reach next. It stays fixed, because a busy writer is always ahead.
     awaited: Option<Capture>,
@@ -30,14 +30,14 @@ struct Capture {
 }
 
 impl Exposure {
-    pub(super) fn wants_capture(&self, now: Instant) -> bool {
+    pub(in crate::cluster) fn wants_capture(&self, now: Instant) -> bool {
         self.replicated.is_some()
             && self
                 .last_report
                 .is_none_or(|at| now >= at + CAPTURE_INTERVAL)
     }
 
-    pub(super) fn note_capture(&mut self, began: Instant, vector: Vector) {
+    pub(in crate::cluster) fn note_capture(&mut self, began: Instant, vector: Vector) {
         self.last_report = Some(began);
         self.latest = Some(Capture { began, vector });
     }
@@ -58,7 +58,7 @@ impl Exposure {
 }
 
 impl View {
-    pub(super) fn update_exposure(&mut self, now: Instant) {
+    pub(in crate::cluster) fn update_exposure(&mut self, now: Instant) {
         let mut exposure = std::mem::take(&mut self.exposure);
         let record = self.record().filter(|_| self.own.open);
         let Some(record) = record.filter(|record| !record.standbys.is_empty()) else {

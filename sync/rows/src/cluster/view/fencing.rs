@@ -12,9 +12,8 @@ use basic_database_types::{Code, Consent, Error, Failover, State};
 use basic_writer::{Election, Health, Node, Phase, Quorum, Record, Report, Reports, Version};
 use serde::{Deserialize, Serialize};
 
-use super::hold::unacknowledged;
-use super::view::{Status, View};
 use super::writer::Claim;
+use super::{Status, View};
 use crate::error::Result;
 use crate::replica::Merge;
 use crate::vector::Vector;
@@ -25,15 +24,15 @@ const PROBATION: Duration = Duration::from_secs(30);
 /// What a status says about the writer record.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Vote {
+pub(in crate::cluster) struct Vote {
     /// `None` while it cannot store the record.
     id: Option<u64>,
     /// `None` without a record in use.
     version: Option<Version>,
     /// Its `require_majority` is set.
-    pub(super) required: bool,
+    pub(in crate::cluster) required: bool,
     /// Its settings or its schema need the record.
-    pub(super) wanted: bool,
+    pub(in crate::cluster) wanted: bool,
     leaving: bool,
     waiting: bool,
     /// It has released a response before it captured the write.
@@ -41,11 +40,11 @@ pub(super) struct Vote {
 }
 
 #[derive(Default)]
-pub(super) struct Fencing {
+pub(in crate::cluster) struct Fencing {
     /// `None` if this node takes no part.
-    pub(super) quorum: Option<Arc<Quorum>>,
-    pub(super) election: Election<Vector>,
-    pub(super) leaving: bool,
+    pub(in crate::cluster) quorum: Option<Arc<Quorum>>,
+    pub(in crate::cluster) election: Election<Vector>,
+    pub(in crate::cluster) leaving: bool,
     freshness: Freshness,
     past: Past,
 }
@@ -78,7 +77,7 @@ impl basic_writer::Position for Vector {
 }
 
 impl Status {
-    pub(super) fn is_fenced(&self) -> bool {
+    pub(in crate::cluster) fn is_fenced(&self) -> bool {
         self.version().is_some()
     }
 
@@ -89,12 +88,12 @@ impl Status {
 
 impl View {
     /// The writer record, if it is in use.
-    pub(super) fn record(&self) -> Option<&Record> {
+    pub(in crate::cluster) fn record(&self) -> Option<&Record> {
         self.fencing.quorum.as_ref()?.record_in_use()
     }
 
     /// Mirrors the record in the claim that the rest of the view reads, and reports the nodes.
-    pub(super) fn enter_term(&mut self) -> Reports<Vector> {
+    pub(in crate::cluster) fn enter_term(&mut self) -> Reports<Vector> {
         self.own.stale = self.isolation.is_some();
         let Some(quorum) = self.fencing.quorum.clone() else {
             return Reports::new();
@@ -118,7 +117,7 @@ impl View {
     }
 
     /// Acts on the election's last step.
-    pub(super) fn follow_election(&mut self, now: Instant) {
+    pub(in crate::cluster) fn follow_election(&mut self, now: Instant) {
         let Some(quorum) = self.fencing.quorum.clone() else {
             return;
         };
@@ -129,7 +128,7 @@ impl View {
     }
 
     /// Whether the record is about to be founded or heard of, so that writes should wait for it.
-    pub(super) fn expects_record(&self) -> bool {
+    pub(in crate::cluster) fn expects_record(&self) -> bool {
         let is_able =
             |(_, status): (_, &Status)| status.vote.as_ref().is_some_and(|vote| vote.id.is_some());
         let is_possible = self.absent().next().is_none() && self.nodes().all(is_able);
@@ -137,17 +136,17 @@ impl View {
     }
 
     /// Whether this node was the writer until recently, so that its app may still finish old requests.
-    pub(super) fn is_deposed(&self) -> bool {
+    pub(in crate::cluster) fn is_deposed(&self) -> bool {
         matches!(self.fencing.past, Past::Deposed { .. })
     }
 
-    pub(super) fn wants_record(&self) -> bool {
+    pub(in crate::cluster) fn wants_record(&self) -> bool {
         self.nodes()
             .any(|(_, status)| status.vote.as_ref().is_some_and(|vote| vote.wanted))
     }
 
     /// The members that have neither left nor a connection.
-    pub(super) fn absent(&self) -> impl Iterator<Item = &String> {
+    pub(in crate::cluster) fn absent(&self) -> impl Iterator<Item = &String> {
         let others = self.membership.others.iter();
         let absent =
             others.filter(|(node, member)| !member.left && !self.peers.contains_key(*node));
@@ -155,7 +154,10 @@ impl View {
     }
 
     /// Where a write goes now. `None` means wait.
-    pub(super) fn route_fenced(&self, record: &Record) -> Option<Result<Option<String>>> {
+    pub(in crate::cluster) fn route_fenced(
+        &self,
+        record: &Record,
+    ) -> Option<Result<Option<String>>> {
         if let Some(writer) = self.open_writer(record).filter(|_| !self.is_cut_off()) {
             return (!writer.standby).then(|| Ok(Some(record.writer.name.clone())));
         }
@@ -164,13 +166,17 @@ impl View {
     }
 
     /// Why no writer can be chosen, if that is so.
-    pub(super) fn blocked_election(&self) -> Option<Error> {
+    pub(in crate::cluster) fn blocked_election(&self) -> Option<Error> {
         let waiting_for = self.fencing.election.waiting_for();
         Failover::refusal(self.fencing.quorum.as_ref()?, waiting_for)
     }
 
     /// Whether this node acknowledges a write that was admitted in `term`. `None` means wait.
-    pub(super) fn verdict(&self, term: &Version, write: Option<&Vector>) -> Option<Result<()>> {
+    pub(in crate::cluster) fn verdict(
+        &self,
+        term: &Version,
+        write: Option<&Vector>,
+    ) -> Option<Result<()>> {
         let election = &self.fencing.election;
         let Some(record) = self.record() else {
             let retired = self
@@ -196,7 +202,7 @@ impl View {
     }
 
     /// How to merge a delta of `node` that is of `term`. `None` leaves it to the writer, or for later.
-    pub(super) fn merge_from(&self, node: &str, term: u64) -> Option<Merge> {
+    pub(in crate::cluster) fn merge_from(&self, node: &str, term: u64) -> Option<Merge> {
         let Some(record) = self.record() else {
             return Some(Merge::Converge);
         };
@@ -242,14 +248,14 @@ impl View {
     }
 
     /// The term that this node's replica must begin, as it is the writer.
-    pub(super) fn term_to_begin(&self) -> Option<u64> {
+    pub(in crate::cluster) fn term_to_begin(&self) -> Option<u64> {
         let (version, election) = (self.record()?.version, &self.fencing.election);
         let is_writer = election.preparing().is_some() || election.leads(&version);
         Some(version.term).filter(|term| is_writer && *term > self.own.term)
     }
 
     /// Hands over to `node` by a vote if that loses nothing, and otherwise needs an override.
-    pub(super) fn appoint_fenced(
+    pub(in crate::cluster) fn appoint_fenced(
         &mut self,
         node: &str,
         consent: Consent,
@@ -290,7 +296,7 @@ impl View {
     }
 
     /// See [`basic_writer::may_hold_only_copy`].
-    pub(super) fn may_hold_only_copy(&self, node: &str) -> bool {
+    pub(in crate::cluster) fn may_hold_only_copy(&self, node: &str) -> bool {
         let is_member = self.membership.others.contains_key(node);
         let fenced = self.record().zip(self.fencing.quorum.as_ref());
         fenced.is_some_and(|(record, quorum)| {
@@ -299,14 +305,14 @@ impl View {
     }
 
     /// Whether a stopping node has passed on its roles, or cannot.
-    pub(super) fn has_left(&self) -> bool {
+    pub(in crate::cluster) fn has_left(&self) -> bool {
         !self.fencing.election.is_needed()
             || !self.own.is_ready()
             || self.is_writer() && self.own.has_unreplicated_rows()
     }
 
     /// The writer's status, if it accepts writes in the record's term.
-    pub(super) fn open_writer(&self, record: &Record) -> Option<&Status> {
+    pub(in crate::cluster) fn open_writer(&self, record: &Record) -> Option<&Status> {
         let is_current = |version: Version| version.same_term(&record.version);
         let writer = self
             .status(&record.writer.name)
@@ -315,7 +321,7 @@ impl View {
     }
 
     /// Whether this node's proxy can send writes to the record's writer.
-    pub(super) fn accepts_writes(&self, record: &Record) -> bool {
+    pub(in crate::cluster) fn accepts_writes(&self, record: &Record) -> bool {
         self.open_writer(record).is_some() && !self.is_cut_off()
     }
 
@@ -466,4 +472,11 @@ impl View {
         };
         self.nodes().filter_map(report).collect()
     }
+}
+
+pub(in crate::cluster) fn unacknowledged(cause: &str) -> Error {
+    Error::new(
+        Code::Unacknowledged,
+        format!("the write may or may not take effect, because {cause}"),
+    )
 }
