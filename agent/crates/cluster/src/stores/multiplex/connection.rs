@@ -7,6 +7,8 @@
 //! Numbers are big-endian. Only the side that has connected opens streams. A stream may have [`WINDOW`] bytes that
 //! its reader has not taken, so the connection is always read, and a stalled stream delays no other.
 
+mod stream;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::io;
@@ -18,8 +20,8 @@ use tokio::io::{
     AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
 };
 
-use super::output::Output;
-use super::stream::Multiplexed;
+use self::stream::Multiplexed;
+use super::output::{Kind, Output, wake};
 
 /// Both sides assume this value. It allows 100 MB/s at a round-trip time of 2.5 ms.
 pub(super) const WINDOW: usize = 256 << 10;
@@ -29,18 +31,6 @@ const HEADER_BYTES: usize = 12;
 const READ_BYTES: usize = 64 << 10;
 /// What the buffer of frames keeps allocated after a burst.
 const RETAINED_BYTES: usize = 2 * WINDOW;
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Kind {
-    Open = 0,
-    Data = 1,
-    /// The reader has taken `length` bytes.
-    Credit = 2,
-    /// No more data follows in this direction.
-    End = 3,
-    /// The sender has dropped the stream. Its earlier data is still delivered.
-    Close = 4,
-}
 
 pub(super) struct Connection {
     pub(super) state: Mutex<State>,
@@ -226,12 +216,6 @@ impl Entry {
         self.is_closed = true;
         wake(&mut self.reader);
         wake(&mut self.writer);
-    }
-}
-
-pub(super) fn wake(waker: &mut Option<Waker>) {
-    if let Some(waker) = waker.take() {
-        waker.wake();
     }
 }
 

@@ -2,8 +2,8 @@
 //! system calls, and a new client needs no handshake.
 //!
 //! - `connection`: the frames, and the task that sends and receives them.
-//! - `output`: the order in which they leave.
-//! - `stream`: one client's bytes, and their flow control.
+//! - `output`: their kinds, and the order in which they leave.
+//! - `connection::stream`: one client's bytes, and their flow control.
 //!
 //! The HTTP tunnel uses HTTP/2 for the same purpose. A query is so small that an HTTP/2 frame costs as much as the
 //! sharing saves.
@@ -12,7 +12,6 @@
 
 mod connection;
 mod output;
-mod stream;
 #[cfg(test)]
 mod tests;
 

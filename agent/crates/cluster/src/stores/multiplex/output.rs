@@ -6,12 +6,22 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll, Waker};
 
-use super::connection::{Kind, wake};
-
 /// The most data in one frame. A batch takes no further large frame once it has this size.
 pub(super) const FRAME_BYTES_MAX: usize = 32 << 10;
 /// Less than the buffers that servers flush in the middle of a result.
 const SMALL_BYTES_MAX: usize = 4 << 10;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Kind {
+    Open = 0,
+    Data = 1,
+    /// The reader has taken `length` bytes.
+    Credit = 2,
+    /// No more data follows in this direction.
+    End = 3,
+    /// The sender has dropped the stream. Its earlier data is still delivered.
+    Close = 4,
+}
 
 #[derive(Default)]
 pub(super) struct Output {
@@ -74,5 +84,11 @@ impl Output {
             self.waiting.remove(&self.turn);
         }
         frame
+    }
+}
+
+pub(super) fn wake(waker: &mut Option<Waker>) {
+    if let Some(waker) = waker.take() {
+        waker.wake();
     }
 }

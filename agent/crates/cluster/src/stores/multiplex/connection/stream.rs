@@ -8,15 +8,15 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::connection::{Connection, Entry, Kind, WINDOW};
-use super::output::{FRAME_BYTES_MAX, Output};
+use super::{Connection, Entry, WINDOW};
+use crate::stores::multiplex::output::{FRAME_BYTES_MAX, Kind, Output};
 
 /// The reader gives credit in steps of this size, so that small messages need no frames for it.
 const CREDIT_BYTES_MIN: usize = WINDOW / 4;
 /// What the input keeps allocated once it has been read. A pool has many idle streams.
 const RETAINED_BYTES: usize = 16 << 10;
 
-pub(super) struct Multiplexed {
+pub(in crate::stores::multiplex) struct Multiplexed {
     connection: Arc<Connection>,
     id: u64,
     is_shut: bool,
