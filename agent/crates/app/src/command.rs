@@ -14,8 +14,8 @@ use tokio::task::spawn_blocking;
 
 use crate::compose::Compose;
 use crate::compose::engine::COMMAND_LABEL;
-use crate::context::{Variables, read_variables};
 use crate::server_variables::{self, HostFiles};
+use crate::service::context::{Variables, read_variables};
 use crate::unit_variables::{PROPERTIES, UnitVariables};
 
 /// A command that is ready to run. It holds the app's secrets.

@@ -2,7 +2,7 @@
 //!
 //! On one node:
 //! - `service`: one thing that the agent launches, through `basic_os::process`. Its `life_cycle` decides its state.
-//! - `supervisor`: runs all of them with one `context`, and derives the node's `health`.
+//! - `supervisor`: runs all of them with one `service::context`, and derives the node's `health`.
 //! - `probing`: the requests behind that. `diagnosis` decides whether a failure is the host's.
 //! - `jobs`: follows the schedules.
 //! - `placement`: keeps the jobs, and whatever has `run_on = "writer"`, on the writer.
@@ -25,7 +25,6 @@ pub mod command;
 pub mod compose;
 pub mod connections;
 pub mod containers;
-pub mod context;
 pub mod database_server;
 mod diagnosis;
 pub mod error_rate;
@@ -42,6 +41,8 @@ pub mod supervisor;
 pub mod syntax;
 pub mod turn;
 mod unit_variables;
+
+pub use self::service::context;
 
 /// How long another agent may take to report its state.
 pub const CALL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);

@@ -2,10 +2,12 @@
 //!
 //! This file launches, restarts and stops it. `checks`, `page` and `listening` probe it, `units` keeps its systemd units in order,
 //! `boot` finds what else starts those, `container` prepares its containers, `output` holds its output, and `report` describes it.
+//! `context` has what all of them share.
 
 mod boot;
 mod checks;
 mod container;
+pub mod context;
 mod listening;
 mod output;
 mod page;
@@ -34,9 +36,9 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
+use self::context::{Context, Variables, load_variables};
 use self::output::{OnLine, Unconfirmed};
 use self::units::UnitRun;
-use crate::context::{Context, Variables, load_variables};
 use crate::life_cycle::{LifeCycle, STABLE_AFTER};
 
 const APP_BACKOFF: RetryPolicy =

@@ -32,12 +32,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::CALL_TIMEOUT;
-pub use crate::context::Surroundings;
-use crate::context::{Context, Variables};
 use crate::health::{self, Verdict};
 use crate::life_cycle::expected_start;
 use crate::proxies::DRAIN_MAX;
 use crate::service::Service;
+pub use crate::service::context::Surroundings;
+use crate::service::context::{Context, Variables};
 
 mod examination;
 mod tasks;

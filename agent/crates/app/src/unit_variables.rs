@@ -12,7 +12,7 @@ use basic_os::host::listing::matching;
 use basic_os::paths;
 use basic_os::unit::Properties;
 
-use crate::context::Variables;
+use crate::service::context::Variables;
 
 /// The properties that [`UnitVariables::of`] needs.
 pub(crate) const PROPERTIES: &str = "Environment,EnvironmentFiles,UnsetEnvironment";

@@ -15,7 +15,7 @@ use basic_os::account::Account;
 use basic_os::host::listing::matching;
 use basic_os::program::Program;
 
-use crate::context::Variables;
+use crate::service::context::Variables;
 
 /// The files that are read for one app. It ends a cycle of includes.
 const FILES_MAX: usize = 256;

@@ -18,11 +18,11 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
+use super::Service;
 use crate::compose::Compose;
 use crate::diagnosis::Blame;
 use crate::proxies::Proxies;
 use crate::responses::Responses;
-use crate::service::Service;
 use crate::syntax::parse_env;
 
 pub type Variables = Vec<(String, String)>;
