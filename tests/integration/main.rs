@@ -13,6 +13,7 @@ mod clocks;
 mod command_line;
 mod conditions;
 mod crowds;
+mod cycles;
 mod doctor;
 mod documents;
 mod events;
