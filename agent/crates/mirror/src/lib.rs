@@ -11,6 +11,7 @@
 //! Equal hosts:
 //! - `comparison`: describes each host's system and settings, and reports how they differ. Every cluster has it.
 //! - `snapshot`: captures the server's files, stores them, and applies them to a host. It knows no cluster.
+//! - `store`, `disk`: this host's copies of the snapshots' files, and the system calls behind both.
 //! - `hosts_own`: lists what belongs to a host, and is therefore in no snapshot.
 //! - `system`: the packages and the accounts of a snapshot.
 //! - `node`: the mirror, which sends the writer's snapshots to the standbys. A cluster must ask for it.
@@ -26,6 +27,7 @@ pub mod archive;
 pub mod blueprint;
 pub mod comparison;
 pub mod coverage;
+mod disk;
 mod error;
 mod exchange;
 mod hosts_own;
@@ -35,6 +37,7 @@ pub mod node;
 mod programs;
 pub mod snapshot;
 pub mod standby_site;
+mod store;
 pub mod system;
 pub mod update;
 pub mod validation;

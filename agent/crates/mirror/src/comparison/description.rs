@@ -17,6 +17,7 @@ use super::packages::{self, Package};
 use crate::error::{Error, Result, about};
 use crate::programs::{self, Programs};
 use crate::system::dpkg::{APT_STATES, STATUS as DPKG_STATUS};
+use crate::system::versions::release;
 
 const LOCALTIME: &str = "/etc/localtime";
 const LOCALES: &str = "/usr/lib/locale/locale-archive";
@@ -147,7 +148,7 @@ impl Places {
                 .iter()
                 .flat_map(|pattern| matching(pattern.as_ref()))
                 .collect(),
-            excluded: programs::managed_paths(settings)?,
+            excluded: crate::snapshot::managed_paths(settings)?,
             accounts,
             store_packages: (settings.stores.values())
                 .filter_map(|store| store.package.clone())
@@ -241,23 +242,6 @@ fn digest(path: &Path) -> io::Result<String> {
 fn text(path: &str) -> Result<Option<String>> {
     let content = if_present(std::fs::read(path)).map_err(about(path))?;
     Ok(content.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
-}
-
-/// The distribution with its release, and the architecture. Only equal hosts can use each other's packages and system files.
-pub(crate) fn platform() -> Result<String> {
-    let system = release(&text("/etc/os-release")?.unwrap_or_default());
-    Ok(format!("{system} {}", std::env::consts::ARCH))
-}
-
-/// A point release such as RHEL's 9.4 is the same system as 9.3.
-fn release(os_release: &str) -> String {
-    let value = |name| {
-        os_release
-            .lines()
-            .find_map(|line| line.strip_prefix(name))
-            .and_then(|value| value.trim_matches('"').split('.').next())
-    };
-    Vec::from_iter(["ID=", "VERSION_ID="].into_iter().filter_map(value)).join(" ")
 }
 
 fn time_zone() -> Result<Option<String>> {

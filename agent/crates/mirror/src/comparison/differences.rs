@@ -5,7 +5,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::Description;
-use super::packages::{Role, series};
+use super::packages::Role;
+use crate::system::versions::series;
 
 /// Its text is a clause about the host, such as "lacks the package php-gd".
 #[derive(Clone, Debug, PartialEq)]

@@ -26,9 +26,8 @@ use tracing::{debug, warn};
 
 pub use self::description::Description;
 use self::description::Places;
-pub(crate) use self::description::platform;
 pub use self::differences::{Difference, DifferenceKind, Item};
-pub use self::packages::{Package, Role, series};
+pub use self::packages::{Package, Role};
 use crate::error::Result;
 use crate::exchange::Exchange;
 use crate::{Parts, RETRY_INTERVAL, WAIT_INTERVAL, blocking};

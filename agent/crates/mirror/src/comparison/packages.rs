@@ -156,22 +156,6 @@ pub(super) fn parse(status: &str, extended_states: &str) -> BTreeMap<String, Pac
         .collect()
 }
 
-/// The part of a version that a distribution's security updates leave alone: `8.2` of `2:8.2.7-1`. From 10 on, projects
-/// count their features in the first number alone, and a version that is a date has no such part.
-pub fn series(version: &str) -> String {
-    let upstream = version.split_once(':').map_or(version, |(_, rest)| rest);
-    let numbers = upstream
-        .split(|c: char| !c.is_ascii_digit() && c != '.')
-        .next()
-        .unwrap_or(upstream);
-    let count = match numbers.find('.').unwrap_or(numbers.len()) {
-        1 => 2,
-        2 => 1,
-        _ => 0,
-    };
-    Vec::from_iter(numbers.split('.').take(count)).join(".")
-}
-
 impl Stanza<'_> {
     fn is_hosts(self, patterns: &[WildMatch]) -> bool {
         let name = self.name();
@@ -238,19 +222,6 @@ mod tests {
         assert_eq!(found.len(), packages.len());
         for (name, _, _, role) in packages {
             assert_eq!(found[name].role, role, "{name}");
-        }
-    }
-
-    #[test]
-    fn a_security_update_keeps_the_series() {
-        for (version, expected) in [
-            ("2:8.2.7-1~deb12u1", "8.2"),
-            ("15.13-0+deb12u1", "15"),
-            ("2025b-1", ""),
-            ("3-1.2", "3"),
-            ("", ""),
-        ] {
-            assert_eq!(series(version), expected);
         }
     }
 }

@@ -128,7 +128,9 @@ fn delayed(finding: Finding, obstacle: &Obstacle) -> Finding {
     };
     let finding = finding.cause(format!("{obstacle}, {consequence}"));
     match obstacle {
-        Obstacle::NoPageReplication => finding.next("move its tables to the database server"),
+        Obstacle::NoPageReplication => {
+            finding.next("move its tables to the database of [database] url")
+        }
         Obstacle::NotInWalMode => finding.next("set that program to use WAL mode"),
         Obstacle::OpenStore => finding.next("let the app use SQLite or a database server"),
         _ => finding,

@@ -13,7 +13,7 @@ pub(crate) enum Obstacle {
     Settings,
     /// The path holds something that must not be copied with it.
     Holds(PathBuf),
-    /// Page replication needs the writer record, and a database server has that.
+    /// Page replication needs the writer record, and the topology `per-node` has that.
     NoPageReplication,
     /// The agent would switch the database of another program than the app to WAL mode.
     NotInWalMode,
@@ -35,7 +35,7 @@ impl fmt::Display for Obstacle {
             Self::Settings => f.write_str("it is among the server's settings"),
             Self::Holds(other) => write!(f, "it holds {}", other.display()),
             Self::NoPageReplication => {
-                f.write_str("SQLite files cannot be replicated beside a database server")
+                f.write_str("SQLite files cannot be replicated beside the topology \"per-node\"")
             }
             Self::NotInWalMode => f.write_str("its program does not use SQLite's WAL mode"),
             Self::OpenStore => f.write_str("it is a store that the app keeps open"),

@@ -12,8 +12,8 @@ use basic_os::host::process::Process;
 use basic_os::paths::if_present;
 use tokio::time::{Instant, sleep};
 
+use super::FLUSH_TIMEOUT;
 use super::Mirror;
-use super::requests::FLUSH_TIMEOUT;
 use crate::error::{Error, Result, about};
 use crate::system::{cron, timers};
 use crate::{blocking, snapshot};

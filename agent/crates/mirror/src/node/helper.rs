@@ -34,7 +34,9 @@ const PROPERTIES: [&str; 4] = [
 /// A package's script may set up or migrate its database through these, which lead to the writer's. It has done that there.
 const SERVER_SOCKETS: [&str; 2] = ["/run/mysqld", "/run/postgresql"];
 /// The settings of programs that may run on a standby, each with its units.
-const RELOADED: [(&str, &str); 4] = [
+const RELOADED: [(&str, &str); 5] = [
+    // The agent passes a reload on to its servers, and PostgreSQL ignores a file that has errors.
+    ("/etc/postgresql", "basic-agent.service"),
     ("/etc/php", "php*-fpm.service"),
     ("/etc/postfix", "postfix*.service"),
     ("/etc/exim4", "exim4*.service"),

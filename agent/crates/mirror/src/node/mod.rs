@@ -53,6 +53,7 @@ use crate::snapshot::{Head, Retained, Scan, Scope, State, Store, is_output};
 use crate::system;
 use crate::{Parts, RETRY_INTERVAL, SAFETY_INTERVAL, WAIT_INTERVAL, blocking};
 
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 const REPORTS: &str = "mirror.reports.1";
 /// A scan waits until no file has changed for this long, so that it does not see half of an update...
 const QUIET_TIME: Duration = Duration::from_secs(2);

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use super::capture::{Extent, require_idle_dpkg};
 use super::report::Role;
-use super::{Mirror, Source};
+use super::{FLUSH_TIMEOUT, Mirror, Source};
 use crate::blueprint::Blueprint;
 use crate::error::{Error, Result, about};
 use crate::inventory::Inventory;
@@ -35,7 +35,6 @@ const PROPOSE_EARLIER: &str = "mirror.propose-earlier.1";
 const COMPARE: &str = "mirror.compare.1";
 const ADOPT: &str = "mirror.adopt.1";
 const BLUEPRINT: &str = "mirror.blueprint.1";
-pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the nodes may take to hear of a writer, as just after the mirror was turned on.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(10);

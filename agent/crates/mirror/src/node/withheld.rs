@@ -12,11 +12,12 @@ use basic_agent_types::millis;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use super::FLUSH_TIMEOUT;
 use super::Mirror;
 use super::capture::Extent;
 use super::publish::{OBSERVATION, Proof};
 use super::report::{self, Role};
-use super::requests::{FLUSH_TIMEOUT, RELEASE};
+use super::requests::RELEASE;
 use crate::RETRY_INTERVAL;
 use crate::error::{Error, Result};
 use crate::snapshot::{Head, Wanted};

@@ -16,7 +16,7 @@ use basic_os::paths;
 use super::entries::Entries;
 use super::entry::Entry;
 use super::merge::{self, Change, OwnChanges};
-use super::store::CONFLICT;
+use super::retention::CONFLICT;
 use super::write::{Accounts, write};
 use super::{
     Blob, Contents, Head, Index, Retained, Scope, State, Store, disk, scan_beside, scan_host,

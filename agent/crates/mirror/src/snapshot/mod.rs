@@ -5,11 +5,11 @@
 //! ```
 //!
 //! `install` puts the last two together, so that a host ends with a whole snapshot, and `history` says which that is.
+//! `retention` keeps that history in the crate's `store`.
 //!
 //! A snapshot has the app's trees, which `places` finds, and normally also the rest of the server (`whole`). Of that rest, a
 //! host leaves out what it has `retained` and its `surroundings`, and `prepare` installs the packages.
 
-mod disk;
 mod entries;
 mod entry;
 mod history;
@@ -17,17 +17,18 @@ mod images;
 mod index;
 mod install;
 mod local;
+mod managed;
 mod merge;
 mod named;
 mod places;
 mod prepare;
 mod retained;
+mod retention;
 mod scan;
 mod scope;
 mod sqlite;
 #[cfg(test)]
 mod sqlite_tests;
-mod store;
 mod surroundings;
 #[cfg(test)]
 mod tests;
@@ -45,6 +46,7 @@ pub use index::Index;
 pub(crate) use install::install;
 pub use install::{Overlay, overlay};
 pub(crate) use local::scan_beside;
+pub(crate) use managed::managed_paths;
 pub use merge::Listing;
 pub(crate) use merge::differences;
 pub use places::MAIL_RELAYS;
@@ -55,5 +57,7 @@ pub use retained::Retained;
 pub(crate) use scan::{Contents, Scan, scan, scan_host};
 pub use scope::Scope;
 pub(crate) use scope::is_output;
-pub(crate) use sqlite::{database_files, log_index};
-pub use store::{Batch, Blob, Digest, Store};
+pub(crate) use sqlite::log_index;
+
+use crate::disk;
+pub use crate::store::{Batch, Blob, Digest, Store};

@@ -16,9 +16,9 @@ use basic_os::paths::{self, Intent, if_present};
 use super::images::{Images, ask_engine};
 use super::named::{Named, named_in};
 use super::scope::{Scope, is_hosts};
-use super::store::Store;
+use super::{Store, managed_paths};
 use crate::error::{Result, about};
-use crate::programs::{self, Programs, UNIT_DIRECTORY, is_packaged, normalized};
+use crate::programs::{Programs, UNIT_DIRECTORY, is_packaged, normalized};
 
 /// The settings of interpreters, application servers and mail relays.
 const SETTINGS: &[&str] = &[
@@ -354,7 +354,7 @@ impl Finder {
 
 /// The paths that the mirror neither reads nor writes on this host.
 pub(crate) fn protected(settings: &Config) -> Result<BTreeSet<PathBuf>> {
-    let mut given = programs::managed_paths(settings)?;
+    let mut given = managed_paths(settings)?;
     given.extend(settings.dismissed_paths());
     // A link to the data is a part of the tree, so only its target is left out.
     let real = |path: &PathBuf| {

@@ -14,7 +14,7 @@ use tracing::warn;
 use super::packages::{Source, offers};
 use super::{Packages, Work, dpkg};
 use crate::error::{Error, Result, about, run};
-use crate::snapshot::Store;
+use crate::store::Store;
 
 /// The packages' scripts ask this program before they start a service.
 const POLICY: &str = "/usr/sbin/policy-rc.d";

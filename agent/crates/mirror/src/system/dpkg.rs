@@ -9,6 +9,7 @@ use std::{ffi::OsStr, fs};
 
 use basic_os::host::names::file_name;
 use basic_os::paths::{self, if_present};
+use rustix::process::{FlockType, fcntl_getlk};
 
 use super::{Installed, Packages};
 use crate::error::{Result, about};
@@ -18,6 +19,7 @@ use crate::programs::UNIT_DIRECTORY;
 pub(crate) const STATUS: &str = "/var/lib/dpkg/status";
 pub(crate) const APT_STATES: &str = "/var/lib/apt/extended_states";
 pub(super) const INFO: &str = "/var/lib/dpkg/info";
+const LOCK: &str = "/var/lib/dpkg/lock-frontend";
 /// dpkg keeps its journal here while it works, and after a crash.
 const UPDATES: &str = "/var/lib/dpkg/updates";
 /// A journal that has not changed for this long was left by a crash, or dpkg waits for an answer.
@@ -72,6 +74,15 @@ pub(crate) fn is_working() -> Result<bool> {
     let changed = fs::metadata(UPDATES).and_then(|found| found.modified());
     let age = changed.map_err(about(UPDATES))?.elapsed();
     Ok(age.is_ok_and(|age| age < JOURNAL_AGE_MAX))
+}
+
+/// Whether apt or dpkg runs, also between two of dpkg's runs and in apt's hooks.
+pub fn is_locked() -> Result<bool> {
+    let Some(file) = if_present(fs::File::open(LOCK)).map_err(about(LOCK))? else {
+        return Ok(false);
+    };
+    let holder = fcntl_getlk(&file, &FlockType::WriteLock.into()).map_err(about(LOCK))?;
+    Ok(holder.is_some())
 }
 
 /// The packages that have one of these units. The settings of a database server and of a package with one of the app's

@@ -1,19 +1,20 @@
 //! The parts of a server that cannot be copied as files: its packages and its accounts. Everything here blocks.
 //!
 //! - `dpkg` reads what is installed, `packages` decides what to change, and `apt` does that. `repack` makes an archive of
-//!   a package that no source has.
+//!   a package that no source has. `versions` says which versions count as the same.
 //! - `accounts` decides about users and groups, and `shadow` reads and changes them.
 //! - `cron`, `timers` and `services` keep the crontabs and the team's units, which are copied as files, from running on a standby.
 
 mod accounts;
 pub mod apt;
 pub mod cron;
-pub(crate) mod dpkg;
+pub mod dpkg;
 mod packages;
 mod repack;
 pub mod services;
 pub(crate) mod shadow;
 pub mod timers;
+pub(crate) mod versions;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -22,10 +23,10 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::accounts::{Accounts, Logins};
 pub use self::packages::{Installed, Packages, Work};
-use crate::comparison::platform;
+use self::versions::platform;
 use crate::error::Result;
 use crate::hosts_own;
-use crate::snapshot::{Blob, Store};
+use crate::store::{Blob, Store};
 
 /// Snapshots store this, and agents of different releases exchange it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::comparison::series;
+use super::versions::series;
 use crate::error::Result;
 use crate::hosts_own;
-use crate::snapshot::Blob;
+use crate::store::Blob;
 
 /// By apt's names. A snap has the name `snap:NAME`.
 pub type Packages = BTreeMap<String, Installed>;

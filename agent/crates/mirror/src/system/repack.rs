@@ -11,7 +11,7 @@ use super::dpkg::{self, Stanza};
 use super::packages::offers;
 use super::{Packages, apt};
 use crate::error::{Result, about, run};
-use crate::snapshot::{Batch, Blob, Store};
+use crate::store::{Batch, Blob, Store};
 
 /// The files of a package that dpkg keeps in its database.
 const CONTROL_FILES: [&str; 11] = [

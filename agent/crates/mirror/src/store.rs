@@ -14,7 +14,6 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use std::{fmt, mem};
 
 use basic_os::atomic;
@@ -22,21 +21,14 @@ use basic_os::paths::{self, if_present};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use super::{Head, Index, State, disk};
+use crate::disk;
 use crate::error::{Error, Result, about};
 
 /// It is beside the data directory, because `setup` fills it before the node exists.
 const DIRECTORY: &str = "/var/lib/basic-agent/mirror";
-/// The name of a directory in `saved` has this extension until an operator has dealt with it.
-pub(super) const CONFLICT: &str = "conflict";
-/// An object that no snapshot uses may belong to one that is still arriving.
-const UNUSED_AGE_MAX: Duration = Duration::from_secs(3600);
-const SAVED_AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
 /// An interrupted transfer repeats at most this much.
 const BATCH_BYTES: u64 = 256 << 20;
 const BATCH_OBJECTS: usize = 20_000;
-/// Smaller objects are not worth reading all indexes after each snapshot.
-const LARGE_BYTES: u64 = 1 << 20;
 const BUFFER_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -125,112 +117,6 @@ impl Store {
         let directory = self.create()?;
         directory.lock().map_err(about(&self.0))?;
         Ok(directory)
-    }
-
-    pub(crate) fn state(&self) -> Result<State> {
-        let path = self.0.join("state.json");
-        let json = if_present(fs::read(&path)).map_err(about(&path))?;
-        json.map_or_else(
-            || Ok(State::default()),
-            |json| serde_json::from_slice(&json).map_err(about(&path)),
-        )
-    }
-
-    pub(crate) fn set_state(&self, state: &State) -> Result<()> {
-        let path = self.0.join("state.json");
-        atomic::replace(&path, &serde_json::to_vec(state).map_err(about(&path))?)
-            .map_err(about(&path))
-    }
-
-    /// Records that the host has this snapshot now. One that makes the hosts equal also settles the earlier conflicts.
-    pub(crate) fn advance(&self, mut state: State, head: Head) -> Result<()> {
-        for path in self
-            .conflicts()?
-            .iter()
-            .filter(|_| state.is_equalized_by(&head))
-        {
-            fs::rename(path, path.with_extension("")).map_err(about(path))?;
-        }
-        let mut dropped = state.history.clone();
-        state.push(head);
-        self.set_state(&state)?;
-        dropped.retain(|head| !state.history.contains(head));
-        // While there is room, a slow standby or backup may go on reading a dropped snapshot.
-        let released = disk::is_filling(&self.0).and_then(|is_filling| {
-            if is_filling {
-                self.release(&dropped, &state.history)
-            } else {
-                Ok(())
-            }
-        });
-        if let Err(error) = released {
-            tracing::warn!(%error, "cannot delete the mirror's old files");
-        }
-        Ok(())
-    }
-
-    /// Deletes the large objects that only the dropped snapshots use, whatever their age.
-    pub(super) fn release(&self, dropped: &[Head], kept: &[Head]) -> Result<()> {
-        let mut unused: Vec<Blob> = Vec::new();
-        for head in dropped {
-            unused.extend(Index::blobs_of(self, head.index)?);
-        }
-        unused.retain(|blob| blob.size >= LARGE_BYTES);
-        for head in kept {
-            if !unused.is_empty() && self.has(head.index)? {
-                let used = Index::blobs_of(self, head.index)?;
-                unused.retain(|blob| !used.contains(blob));
-            }
-        }
-        for blob in unused {
-            let path = self.path(blob.digest);
-            if_present(fs::remove_file(&path)).map_err(about(&path))?;
-        }
-        Ok(())
-    }
-
-    /// The directories of saved files that no operator has asked to replace.
-    pub(crate) fn conflicts(&self) -> Result<Vec<PathBuf>> {
-        let mut saved = children(&self.0.join("saved"))?;
-        saved.retain(|path| path.extension().is_some_and(|own| own == CONFLICT));
-        saved.sort();
-        Ok(saved)
-    }
-
-    /// Deletes what no snapshot of the history uses, and old saved files.
-    pub(crate) fn collect_garbage(&self) -> Result<()> {
-        let state = self.state()?;
-        let mut used = HashSet::new();
-        for head in state.history.iter().chain(&state.pending) {
-            if used.insert(head.index.digest) && self.has(head.index)? {
-                used.extend(
-                    Index::blobs_of(self, head.index)?
-                        .iter()
-                        .map(|blob| blob.digest),
-                );
-            }
-        }
-        let is_used = |path: &Path| {
-            let name = basic_os::host::names::file_name(path);
-            name.ends_with(CONFLICT)
-                || Digest::try_from(name.to_owned()).is_ok_and(|digest| used.contains(&digest))
-        };
-        let of_objects = children(&self.0.join("objects"))?
-            .into_iter()
-            .chain([self.0.join("incoming")]);
-        for (directory, age_max) in of_objects
-            .map(|path| (path, UNUSED_AGE_MAX))
-            .chain([(self.0.join("saved"), SAVED_AGE_MAX)])
-        {
-            for path in children(&directory)?.iter().filter(|path| !is_used(path)) {
-                let modified = if_present(path.metadata().and_then(|found| found.modified()))
-                    .map_err(about(path))?;
-                if modified.is_some_and(|time| time.elapsed().is_ok_and(|age| age > age_max)) {
-                    remove(path)?;
-                }
-            }
-        }
-        Ok(())
     }
 
     /// Root installs what is in the store, so no other account may have prepared it.
@@ -346,7 +232,7 @@ impl Batch {
         self.finish()
     }
 
-    pub(super) fn finish(&mut self) -> Result<Blob> {
+    pub(crate) fn finish(&mut self) -> Result<Blob> {
         if self.open.is_none() {
             self.write(&[])?;
         }
@@ -410,7 +296,7 @@ fn each_part(
     }
 }
 
-fn children(directory: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn children(directory: &Path) -> Result<Vec<PathBuf>> {
     let names = if_present(paths::names(directory)).map_err(about(directory))?;
     Ok(names
         .into_iter()
@@ -419,7 +305,7 @@ fn children(directory: &Path) -> Result<Vec<PathBuf>> {
         .collect())
 }
 
-fn remove(path: &Path) -> Result<()> {
+pub(crate) fn remove(path: &Path) -> Result<()> {
     let removed = if path.is_dir() {
         fs::remove_dir_all(path)
     } else {

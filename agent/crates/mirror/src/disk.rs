@@ -12,18 +12,18 @@ use crate::error::{Error, Result, about};
 
 /// Up to this many files are synced one by one. A sync of the whole file system is faster for more, but holds up the
 /// database's commits.
-pub(super) const SINGLE_SYNCS_MAX: usize = 64;
+pub(crate) const SINGLE_SYNCS_MAX: usize = 64;
 /// The mirror leaves this much of a disk to the site, or a twentieth of a small one.
 const RESERVE_BYTES: u64 = 1 << 30;
 /// Opens a link itself.
 #[cfg(target_os = "linux")]
-pub(super) const LINK: OFlags = OFlags::PATH;
+pub(crate) const LINK: OFlags = OFlags::PATH;
 #[cfg(not(target_os = "linux"))]
-pub(super) const LINK: OFlags = OFlags::RDONLY;
+pub(crate) const LINK: OFlags = OFlags::RDONLY;
 
 /// `None` unless the path is a directory without any link on the way. Even a link of root's would put files below other
 /// directories than those that protect them on the writer.
-pub(super) fn open_directory(path: &Path) -> Result<Option<Directory>> {
+pub(crate) fn open_directory(path: &Path) -> Result<Option<Directory>> {
     match paths::directory(path, Intent::Look) {
         Ok(directory) => Ok(Some(directory).filter(|directory| directory.path() == path)),
         Err(error) if is_replaced(&error) || paths::is_refusal(&error) => Ok(None),
@@ -32,7 +32,7 @@ pub(super) fn open_directory(path: &Path) -> Result<Option<Directory>> {
 }
 
 /// Whether the error says that a name is gone, or is of another kind than expected.
-pub(super) fn is_replaced(error: &io::Error) -> bool {
+pub(crate) fn is_replaced(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
@@ -40,7 +40,7 @@ pub(super) fn is_replaced(error: &io::Error) -> bool {
 }
 
 /// It follows no link, and waits for no pipe. A new file has mode 0600.
-pub(super) fn open_at(
+pub(crate) fn open_at(
     directory: impl AsFd,
     name: impl AsRef<Path>,
     flags: OFlags,
@@ -55,7 +55,7 @@ pub(super) fn open_at(
     .into())
 }
 
-pub(super) fn require_space(on: impl AsFd, path: &Path, bytes: u64) -> Result<()> {
+pub(crate) fn require_space(on: impl AsFd, path: &Path, bytes: u64) -> Result<()> {
     let disk = rustix::fs::fstatvfs(on).map_err(about(path))?;
     let reserve = RESERVE_BYTES.min(disk.f_blocks / 20 * disk.f_frsize);
     let lacks_inodes = disk.f_favail < disk.f_files / 50;
@@ -66,19 +66,19 @@ pub(super) fn require_space(on: impl AsFd, path: &Path, bytes: u64) -> Result<()
 }
 
 /// Whether less than a quarter of the disk is free.
-pub(super) fn is_filling(path: &Path) -> Result<bool> {
+pub(crate) fn is_filling(path: &Path) -> Result<bool> {
     let disk = rustix::fs::statvfs(path).map_err(about(path))?;
     Ok(disk.f_bavail < disk.f_blocks / 4)
 }
 
-pub(super) fn sync_file_system(file: &File) -> io::Result<()> {
+pub(crate) fn sync_file_system(file: &File) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::fs::syncfs(file)?;
     file.sync_all()
 }
 
 /// The rights of a file's own group, if it has an access control list. The mode has the list's mask in their place.
-pub(super) fn group_rights(path: &Path) -> io::Result<Option<u32>> {
+pub(crate) fn group_rights(path: &Path) -> io::Result<Option<u32>> {
     const OWNING_GROUP: u8 = 4;
     let mut list = [0; 4096];
     match rustix::fs::lgetxattr(path, "system.posix_acl_access", &mut list[..]) {
