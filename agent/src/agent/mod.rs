@@ -451,6 +451,7 @@ impl Agent {
             );
         }
         tokio::join!(self.roles.writer.stop(), redis.stop(), databases.stop());
+        basic_agent_app::database_server::remove_usual_units().await;
         self.replica.end_writes();
         if !self.replica.flush(FLUSH_MAX).await {
             warn!(

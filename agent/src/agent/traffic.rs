@@ -30,7 +30,7 @@ use basic_agent_release::splits::{self, Splits};
 use basic_agent_site::ports::{self, Forwarder};
 use basic_balancer::{Balancer, Proxy, RunningProxy, Target};
 use basic_database::Primary;
-use basic_directories::Directories;
+use basic_directories::{Directories, SqliteAccess};
 use basic_peer::link::{LinkKeys, LinkStream};
 use basic_peer::{Protocol, Routes};
 use basic_rows::Database;
@@ -88,7 +88,8 @@ impl Traffic {
             keys,
             app,
         } = opened;
-        super::site::prepare_passthrough(settings).await;
+        let diverted = settings.diverted_ports().into_iter();
+        diverted.for_each(basic_os::listeners::release_port);
         let mut routes = Routes::new();
         let incoming_app = routes.serve(Protocol::App, INCOMING_APP_WAITING);
         let database = database::settings(settings, node.identity.id.as_str())
@@ -126,16 +127,26 @@ impl Traffic {
                 &core.conditions,
                 &core.rpc,
                 voter,
-                database_server::launcher(),
+                database_server::launcher_with_units(settings),
             )
         });
         let primary = opened_primary.as_ref().map(|opened| opened.primary.clone());
-        let pages = primary
-            .clone()
-            .filter(|_| settings.replicates_sqlite_files());
-        let directories = start_directories(settings, &core, pages, voter.clone(), tasks)?;
+        let databases = start_databases(settings, &core, primary.clone(), tasks)?;
+        let (pages, server) = match databases.sqlite_files() {
+            Some(files) => (Some(files.pages().clone()), primary.clone()),
+            None => (primary.clone().filter(Primary::holds_responses), None),
+        };
+        let sqlite = directories::sqlite::access(settings, pages.clone(), server);
+        let directories = start_directories(settings, &core, sqlite, voter.clone(), tasks)?;
+        if let Some((pages, directories)) = pages.clone().zip(directories.clone()) {
+            tasks.spawn(
+                "SQLite files",
+                primary::follow_sqlite_files(pages, directories),
+            );
+        }
         let barrier = hold::barrier(settings, directories.as_ref());
         if let Some((primary, barrier)) = primary.as_ref().zip(barrier.clone()) {
+            databases.set_barrier(&barrier);
             primary.set_barrier(barrier);
         }
         let open = |(own, incoming)| {
@@ -152,7 +163,8 @@ impl Traffic {
         };
         let (database, replicating) = database.map(open).unzip();
         let stores = Stores {
-            databases: start_databases(settings, &core, primary.clone(), barrier.clone(), tasks)?,
+            databases,
+            pages: pages.clone(),
             voter: voter.clone(),
             primary,
             database: database.clone(),
@@ -161,7 +173,7 @@ impl Traffic {
         };
         let supervisor = start_supervisor(settings, reloaded, &core, app.clone(), &stores, tasks)?;
         let roles = Roles::open(settings, &core, stores, &supervisor, tasks)?;
-        let holds = Holds::new(cluster, voter.as_ref(), directories.clone(), roles.pages());
+        let holds = Holds::new(cluster, voter.as_ref(), directories.clone(), pages);
         let holds = Some(holds).filter(|holds| !holds.is_empty());
         let budget = ProxyBudget::new(cluster.identity().id.as_str(), settings);
         let forwarding = ports::Parts {
@@ -179,6 +191,7 @@ impl Traffic {
             proxy.ports().set_filter(forwarder.client_filter());
         }
         tasks.spawn(PORTS_TASK, forwarder.clone().run(draining.clone()));
+        super::site::prepare_passthrough(settings).await;
         let local = forwarder.clone();
         let relay = Relay::new(
             app.clone(),
@@ -324,18 +337,16 @@ impl Traffic {
     }
 }
 
-/// `pages` replicates the SQLite files in the directories, if anything does.
 fn start_directories(
     settings: &Config,
     core: &Core,
-    pages: Option<Primary>,
+    sqlite: Box<dyn SqliteAccess>,
     voter: Option<Voter>,
     tasks: &mut Tasks,
 ) -> Result<Option<Directories>, RunError> {
     let Some(own) = directories::settings(settings) else {
         return Ok(None);
     };
-    let sqlite = directories::sqlite::access(settings, pages.clone());
     let (directories, replicating) = directories::open(
         &own,
         sqlite,
@@ -346,10 +357,6 @@ fn start_directories(
     )
     .map_err(RunError::feature("directories"))?;
     tasks.spawn("directories", replicating);
-    if let Some(pages) = pages {
-        let following = primary::follow_sqlite_files(pages, directories.clone());
-        tasks.spawn("SQLite files", following);
-    }
     Ok(Some(directories))
 }
 

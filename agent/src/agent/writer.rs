@@ -30,6 +30,8 @@ use super::core::Core;
 pub(super) struct Stores {
     pub(super) voter: Option<Voter>,
     pub(super) primary: Option<Primary>,
+    /// What replicates the app's SQLite files, if it can have any.
+    pub(super) pages: Option<Primary>,
     pub(super) database: Option<Database>,
     pub(super) databases: Databases,
     pub(super) directories: Option<Directories>,
@@ -60,6 +62,7 @@ impl Roles {
         let Stores {
             voter,
             primary,
+            pages,
             database,
             databases,
             directories,
@@ -91,7 +94,7 @@ impl Roles {
             Some(placement) => tasks.spawn("what runs on the writer", placement.clone().run()),
             None => Placement::serve_none(rpc),
         }
-        let barrier = match primary.as_ref().filter(|pages| pages.holds_responses()) {
+        let barrier = match pages {
             Some(pages) => Some(pages.barrier_after(barrier)),
             None => barrier,
         };
@@ -123,11 +126,6 @@ impl Roles {
             only_on_writer,
             has_server,
         })
-    }
-
-    /// What replicates the app's SQLite files, if it has any.
-    pub(super) fn pages(&self) -> Option<Primary> {
-        self.primary.clone().filter(|_| self.only_on_writer)
     }
 
     /// Whether every node runs the app, and queries the writer's server.
@@ -163,7 +161,6 @@ pub(super) fn start_databases(
     settings: &Config,
     core: &Core,
     first: Option<Primary>,
-    barrier: Option<Barrier>,
     tasks: &mut Tasks,
 ) -> Result<Databases, RunError> {
     let parts = databases::Parts {
@@ -172,8 +169,7 @@ pub(super) fn start_databases(
         records: core.records.clone(),
         address: core.advertised,
         first,
-        launcher: database_server::launcher(),
-        barrier,
+        launcher: database_server::launcher_with_units(settings),
     };
     let (databases, running) =
         Databases::open(settings, &parts).map_err(RunError::feature("[databases]"))?;

@@ -433,6 +433,31 @@ impl Primary {
         }
     }
 
+    /// Whether this node runs a database server, and not only SQLite files or an election.
+    pub fn has_server(&self) -> bool {
+        self.0.config.has_server()
+    }
+
+    /// Stops this node's server, and waits until a new one serves or follows the writer. A writer may lose its role meanwhile.
+    ///
+    /// # Errors
+    /// If the new server fails. The agent goes on trying.
+    pub async fn restart_server(&self) -> Result<()> {
+        let wanted = self.update(|view| {
+            view.restarts += 1;
+            view.restarts
+        });
+        self.found(|view| match &view.local.failure {
+            _ if view.shutdown.is_some() => {
+                Some(Err(Error::new(Code::Busy, "the agent is stopping")))
+            }
+            _ if view.local.restarts < wanted => None,
+            Some(failure) => Some(Err(failure.clone())),
+            None => (view.own.state == State::Ready).then_some(Ok(())),
+        })
+        .await
+    }
+
     /// Whether a lock in this node's database holds up other clients for more than a moment.
     ///
     /// # Errors

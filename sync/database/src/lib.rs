@@ -121,6 +121,8 @@ pub struct Config {
     pub is_disposable: bool,
     /// A new server receives the data of another cluster, whose clients must log in as they did there.
     pub is_recovering: bool,
+    /// It replicates only the SQLite files beside a database server, under a record of its own that may not exist yet.
+    pub is_beside_server: bool,
 }
 
 impl Config {
@@ -144,6 +146,7 @@ impl Config {
             directory,
             is_disposable: false,
             is_recovering: false,
+            is_beside_server: false,
         }
     }
 

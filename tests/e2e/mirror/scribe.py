@@ -79,3 +79,19 @@ def adopted(host):
 def notes(host, path):
     host.write("/run/read_notes.py", READ_NOTES)
     return json.loads(host.sh(f"runuser -u shop -- python3 /run/read_notes.py {path}"))
+
+
+def wait_sqlite_standbys(host, count):
+    """Waits until the SQLite files beside a database server have that many in-sync standbys."""
+    command = "database --name sqlite.files status"
+    wait(lambda: len(report(host, command)["failover"]["standbys"]) == count)
+
+
+def create_database(host, path, standbys):
+    """Stores two notes. A closed SQLite file is replicated as a plain file until it is written."""
+    directory = path.rpartition("/")[0]
+    host.sh(f"install -d -o shop {directory}")
+    store(host, path, "first")
+    wait(lambda: directory in adopted(host))
+    store(host, path, "second")
+    wait_sqlite_standbys(host, standbys)

@@ -2,25 +2,48 @@
 
 import pytest
 
-from harness.steps.systemd import is_active, set_up
+from harness.steps.systemd import is_active, report, set_up, wait_writer
 from harness.support import wait
 from mirror import scribe
+from mirror.database_servers import MARIADB, POSTGRES, use_usual_unit
 from mirror.servers import STORAGE, apt, findings, setup, wait_settled
 
 # `setup` takes a unit of the app's user for a part of the app, so this one runs as root.
 OTHER_SERVICE = scribe.WORKER.replace("User=shop\n", "")
 DATABASE = "/var/www/book/data/site.db"
 BUSY_WRITER = """import sqlite3, time
-database = sqlite3.connect("/var/lib/book/busy.db", isolation_level=None)
+database = sqlite3.connect("/etc/book/busy.db", isolation_level=None)
 database.executescript("pragma journal_mode = wal; create table if not exists notes (text)")
 for number in range(100_000):
     database.execute("insert into notes values (?)", [f"{number:2000}"])
     time.sleep(0.01)
 """
+# As pm2 does, it leaves the app to a daemon that runs already.
+SUPERVISOR = """#!/usr/bin/python3
+import os, pathlib, subprocess, sys, time
+file = pathlib.Path("/home/shop/daemon.pid")
+if file.exists() and os.path.exists(f"/proc/{file.read_text()}/cwd"):
+    sys.exit()
+if daemon := os.fork():
+    file.write_text(str(daemon))
+    sys.exit()
+while True:
+    subprocess.run(["/usr/bin/python3", "shop.py"], cwd="/srv/shop")
+    time.sleep(1)
+"""
+SUPERVISOR_UNIT = """[Service]
+Type=forking
+User=shop
+PIDFile=/home/shop/daemon.pid
+ExecStart=/usr/local/bin/supervisord
+[Install]
+WantedBy=multi-user.target
+"""
 
 
 @pytest.mark.parametrize("way", ["scheduled", "continuous", "standby-site"])
-def test_adopted_paths_come_back_from_the_backups(hosts, way):
+@pytest.mark.parametrize("server", [None, POSTGRES], ids=str)
+def test_adopted_paths_come_back_from_the_backups(hosts, way, server):
     first, new = hosts(2)
     scribe.install(first)
     first.write("/etc/systemd/system/worker.service", OTHER_SERVICE)
@@ -30,7 +53,7 @@ def test_adopted_paths_come_back_from_the_backups(hosts, way):
     new.sh("chmod 600 /etc/recovery.key")
     flags = f"--set backup.dir={STORAGE}/backups --set backup.key_file=/etc/backup.key"
     flags += " --set backup.continuous=true" * (way != "scheduled")
-    scribe.cluster([first], f"--database none {flags}")
+    scribe.cluster([first], f"{server.install(first) if server else '--database none'} {flags}")
     wait(first.sh, f"ls {STORAGE}/backups/*.backup")
     wait(first.sh, f"ls {STORAGE}/backups/*/mirror/*")
     recover = f"--recover {STORAGE}/backups --key-file /etc/recovery.key"
@@ -69,41 +92,67 @@ def test_adopted_paths_come_back_from_the_backups(hosts, way):
     assert scribe.adopted(new) == {"/data/scans", "/var/www/book/data"}
 
 
-def test_sqlite_beside_a_database_server_is_copied_whole_and_reported(hosts):
+def test_the_usual_unit_restarts_postgres_on_all_hosts_with_the_edited_settings(hosts):
+    use_usual_unit(hosts, POSTGRES)
+
+
+def test_an_override_of_the_vote_also_moves_the_sqlite_files_beside_a_server(hosts):
     first, second = both = hosts(2)
     scribe.install(first)
-    first.sh("""pg_createcluster 17 main -- --no-sync
-        systemctl daemon-reload; systemctl enable --now postgresql postgresql@17-main
-        runuser -u postgres -- psql -c "create role shop superuser login password 'pw'" \\
-            -c 'create database shop owner shop'""")
-    scribe.cluster(both, "--database postgres://shop:pw@127.0.0.1:5432/shop")
+    scribe.cluster(both, MARIADB.install(first))
+    scribe.create_database(first, DATABASE, 1)
+    for host in both:
+        host.sh("systemctl restart basic-agent")
+        scribe.wait_sqlite_standbys(host, 1)
+    wait_settled(both)
+    writer = wait_writer(both, "shop")
+    [standby] = set(both) - {writer}
+    assert scribe.store(writer, DATABASE, "last")
+    writer.destroy()
+    wait(standby.sh, f"basic-agent database writer {standby.name} --lose-writes")
+    wait(scribe.store, standby, DATABASE, "after")
+    assert scribe.notes(standby, DATABASE) == ["first", "second", "last", "after"]
+
+
+def test_a_cut_off_writer_acknowledges_no_commit_to_sqlite_beside_a_server(hosts):
+    first, *others = everything = hosts(3)
+    scribe.install(first)
+    scribe.cluster(everything, POSTGRES.install(first))
+    scribe.create_database(first, DATABASE, 2)
+    wait_settled(everything)
+    first.sh(
+        "ip route add blackhole " + "; ip route add blackhole ".join(h.address for h in others)
+    )
+    with pytest.raises(AssertionError):
+        scribe.store(first, DATABASE, "refused")
+    writer = wait_writer(others, "shop")
+    wait(scribe.store, writer, DATABASE, "after")
+    first.sh("ip route flush type blackhole")
+    scribe.wait_sqlite_standbys(writer, 2)
+    wait(lambda: first.name in report(writer, "database writer")["failover"]["standbys"])
+    writer.sh(f"basic-agent handover {first.name}")
+    assert scribe.notes(first, DATABASE) == ["first", "second", "after"]
+
+
+def test_a_busy_sqlite_file_that_is_not_adopted_is_copied_whole_and_reported(hosts):
+    first, second = both = hosts(2)
+    scribe.install(first)
+    scribe.cluster(both)
     first.write("/opt/book/busy.py", BUSY_WRITER)
     first.write(
         "/etc/systemd/system/book.service",
         "[Service]\nUser=shop\nExecStart=python3 /opt/book/busy.py\n",
     )
-    first.sh("install -d -o shop /var/www/book/data /var/lib/book; systemctl start book")
-
-    # The directory is adopted for a plain file, and goes back to the mirror with its database.
-    scribe.store(first, "/var/www/book/data/1.txt", "first")
-    wait(lambda: scribe.adopted(second) == {"/var/www/book/data"})
-    scribe.store(first, DATABASE, "first")
-    wait(lambda: scribe.adopted(second) == set())
-    for name in "/var/www/book/data", "/var/lib/book":
-        wait(lambda name=name: name in findings(first, "state-not-replicated"))
-    assert "but that can lose the data in" in second.sh("basic-agent status")
+    first.sh("install -d -o shop /etc/book; systemctl start book")
+    wait(lambda: "/etc/book" in findings(first, "state-not-replicated"))
+    wait(lambda: "but that can lose the data in" in second.sh("basic-agent status"))
 
     counts = set()
-    copy = "rm -f /var/tmp/busy.db*; cp -p /var/lib/book/busy.db* /var/tmp"
+    copy = "rm -f /var/tmp/busy.db*; cp -p /etc/book/busy.db* /var/tmp"
     while len(counts) < 3:
         wait(second.sh, f"flock /var/lib/basic-agent/mirror sh -c '{copy}'")
         counts.add(len(scribe.notes(second, "/var/tmp/busy.db")))
-        wait(second.sh, "! cmp -s /var/lib/book/busy.db-wal /var/tmp/busy.db-wal")
-
-    first.sh("systemctl stop book")
-    scribe.store(first, DATABASE, "last")
-    first.sh(f"basic-agent handover {second.name}")
-    assert scribe.notes(second, DATABASE) == ["first", "last"]
+        wait(second.sh, "! cmp -s /etc/book/busy.db-wal /var/tmp/busy.db-wal")
 
 
 def test_a_later_redis_is_reported_and_a_service_outlives_the_agent(hosts):
@@ -141,3 +190,43 @@ def test_an_app_with_a_dynamic_user_and_a_credential_moves_with_its_state(hosts)
     assert second.sh("cat /var/lib/shop/new.txt") == "new"
     wait(first.sh, "grep replaced /var/lib/shop/old.txt")
     wait_settled(both)
+
+
+def test_a_stray_daemon_of_the_apps_supervisor_does_not_block_a_handover(hosts):
+    first, second = both = hosts(2)
+    first.write("/srv/shop/shop.py", scribe.APP)
+    first.write("/usr/local/bin/supervisord", SUPERVISOR)
+    first.write("/etc/systemd/system/supervisor.service", SUPERVISOR_UNIT)
+    first.sh("""useradd -m shop; chmod +x /usr/local/bin/supervisord
+        systemctl enable --now supervisor""")
+    wait(first.sh, "curl -fsS http://127.0.0.1:8080/")
+    scribe.cluster(both)
+    wait_settled(both)
+
+    second.sh("runuser -u shop -- setsid /usr/local/bin/supervisord </dev/null >/dev/null 2>&1")
+    stray = second.sh("cat /home/shop/daemon.pid")
+    first.sh(f"basic-agent handover {second.name}")
+    assert wait_writer(both, "supervisor") == second
+    second.sh(f"! test -e /proc/{stray}/cwd")
+    assert second.sh("curl -fsS http://127.0.0.1:9402/") == "well"
+
+    # A standby ends one by itself.
+    first.sh("runuser -u shop -- setsid /usr/local/bin/supervisord </dev/null >/dev/null 2>&1")
+    wait(first.sh, "! pgrep -u shop")
+
+
+def test_sqlite_beside_a_server_is_replicated_again_after_a_second_set_up(hosts):
+    first, second = both = hosts(2)
+    scribe.install(first)
+    flags = POSTGRES.install(first)
+    first.sh(f"psql -X {POSTGRES.url} -c 'create table orders (id int)'")
+    scribe.cluster(both, flags)
+    scribe.create_database(first, DATABASE, 1)
+    for host in second, first:
+        host.sh("basic-agent uninstall --yes")
+    wait(first.sh, f"curl -fsS -X PUT -d plain http://127.0.0.1:8080{DATABASE}")
+    scribe.cluster(both, flags)
+    scribe.wait_sqlite_standbys(first, 1)
+    assert scribe.store(first, DATABASE, "again")
+    first.sh(f"basic-agent handover {second.name}")
+    assert scribe.notes(second, DATABASE) == ["first", "second", "plain", "again"]

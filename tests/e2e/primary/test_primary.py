@@ -223,6 +223,17 @@ def test_risks_outside_the_apps_tables_are_reported(managed):
     host.wait_problem("a gap in that archive")
 
 
+@pytest.mark.engines("postgres")
+def test_a_server_that_accepts_no_connection_is_replaced(managed):
+    """The sessions go on, and so does the replication, because each has a process of its own."""
+    writer, standby, _ = managed
+    managed.start(*ITEMS)
+    items = standby.db.sql("SELECT * FROM items ORDER BY 1")
+    faults.send([writer.store.server().pid], signal.SIGSTOP)
+    wait(lambda: "accepted no new connection" in writer.agent.log.read_text())
+    assert wait(standby.db.sql, "SELECT * FROM items ORDER BY 1") == items
+
+
 @pytest.mark.engines("mariadb")
 def test_a_server_that_hangs_during_its_start_is_ended(managed):
     host = managed[0]

@@ -189,10 +189,13 @@ async fn set_writer(
         writer.as_deref(),
         &request.node,
     )?;
+    let node = request.node.clone();
     let status = change_writer(admin, query, request).await?;
     if let Some(redis) = api.0.redis.store().filter(|_| is_own) {
         redis.follow_override(query.consent());
     }
+    let databases = &api.0.databases;
+    databases.follow_override(&node, query.consent()).await?;
     Ok(status)
 }
 

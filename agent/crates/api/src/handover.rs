@@ -1,4 +1,6 @@
-//! The planned change of the writer.
+//! The planned change of the writer, and the restart of a database server, which makes two such changes.
+
+mod server_restart;
 
 use axum::Json;
 use axum::extract::State;
@@ -7,6 +9,7 @@ use basic_agent_cluster::operations::AuditLog;
 use basic_agent_cluster::writer::Writer;
 use basic_agent_mirror::Hosts;
 use basic_agent_types::jobs::{HandedOver, Handover, refuse_slot_loss};
+use basic_database_types::{Code, Error};
 use serde_json::json;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -35,6 +38,7 @@ pub fn routes(
 ) -> OpenApiRouter {
     OpenApiRouter::new()
         .routes(routes!(hand_over))
+        .merge(server_restart::routes())
         .with_state(Parts {
             writer,
             flusher,
@@ -52,31 +56,45 @@ async fn hand_over(
 ) -> Reply<HandedOver> {
     caller.require_verified_admin("a change of the writer")?;
     let actor = caller.actor(request.by, request.why)?;
-    let mut done = HandedOver {
-        writer: parts.writer.successor(request.node.as_deref())?,
-        previous: parts.writer.status().status.report.writer,
-        ..HandedOver::default()
-    };
-    let mut details = json!({ "node": done.writer });
+    let node = parts.writer.successor(request.node.as_deref())?;
+    let previous = parts.writer.status().status.report.writer;
+    let mut details = json!({ "node": node });
     if request.lose_slots {
         details["lose_slots"] = true.into();
-    } else if done.previous.as_ref() != Some(&done.writer) {
+    } else if previous.as_ref() != Some(&node) {
         refuse_slot_loss(&parts.writer.logical_slots())?;
     }
     parts.audit.note("handover", &actor, details).await?;
-    if let Some(previous) = done.previous.as_ref().filter(|it| **it != done.writer) {
-        if let Some(hosts) = &parts.hosts {
-            done.host_differences = hosts.prepare(&done.writer).await.map_err(|error| {
-                basic_database_types::Error::new(
-                    basic_database_types::Code::Redundancy,
-                    error.to_string(),
-                )
-                .next(IF_BEHIND)
-            })?;
+    Ok(Json(parts.move_writer(previous, node).await?))
+}
+
+impl Parts {
+    /// Sends `node` and the backup what is outstanding, and then hands the role over.
+    async fn move_writer(
+        &self,
+        previous: Option<String>,
+        node: String,
+    ) -> Result<HandedOver, Error> {
+        let mut done = HandedOver {
+            writer: node,
+            previous,
+            ..HandedOver::default()
+        };
+        if let Some(previous) = done
+            .previous
+            .as_ref()
+            .filter(|previous| **previous != done.writer)
+        {
+            if let Some(hosts) = &self.hosts {
+                let prepared = hosts.prepare(&done.writer).await;
+                done.host_differences = prepared.map_err(|error| {
+                    Error::new(Code::Redundancy, error.to_string()).next(IF_BEHIND)
+                })?;
+            }
+            let flushed = self.flusher.flush_on(previous).await;
+            done.backup_error = flushed.err().map(|error| error.to_string());
         }
-        let flushed = parts.flusher.flush_on(previous).await;
-        done.backup_error = flushed.err().map(|error| error.to_string());
+        self.writer.hand_over(&done.writer).await?;
+        Ok(done)
     }
-    parts.writer.hand_over(&done.writer).await?;
-    Ok(Json(done))
 }

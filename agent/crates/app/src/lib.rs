@@ -6,7 +6,8 @@
 //! - `probing`: the requests behind that. `diagnosis` decides whether a failure is the host's.
 //! - `jobs`: follows the schedules.
 //! - `placement`: keeps the jobs, and whatever has `run_on = "writer"`, on the writer.
-//! - `database_server`: runs the server of topology `primary`, under the same reaper as the app.
+//! - `database_server`: runs the server of topology `primary`, under the same reaper as the app. `usual_unit` stands in for
+//!   that server's own unit.
 //! - `compose`: a Compose project and its engine. `containers` keeps the project in order while the agent runs.
 //! - `command`: runs any program as the app, with its `unit_variables` and `server_variables`.
 //! - `syntax`: parses the app's settings files, to validate them.
@@ -41,6 +42,7 @@ pub mod supervisor;
 pub mod syntax;
 pub mod turn;
 mod unit_variables;
+pub mod usual_unit;
 
 pub use self::service::context;
 

@@ -211,7 +211,11 @@ impl Placement {
                 if let Some(primary) = &self.primary {
                     primary.app_permission_changes(false).await;
                 }
-                self.supervisor.context.databases.gathered().await;
+                let databases = &self.supervisor.context.databases;
+                databases.gathered().await;
+                if let Some(files) = databases.sqlite_files() {
+                    files.until_app_may_start().await;
+                }
                 while !self.update(|lease, now, quorum, age| lease.acquire(term, now, quorum, age))
                 {
                     sleep(POLL_INTERVAL).await;
@@ -305,6 +309,17 @@ impl Placement {
 
     /// Returns once the processes have run and are gone.
     async fn serve(&self, term: Version) {
+        let Some(files) = self.supervisor.context.databases.sqlite_files() else {
+            return self.serve_until(term, std::future::pending()).await;
+        };
+        if let Some(revoked) = files.reserve() {
+            self.serve_until(term, revoked).await;
+            files.release();
+        }
+    }
+
+    /// The processes also stop once `revoked` returns.
+    async fn serve_until(&self, term: Version, revoked: impl Future<Output = ()>) {
         if (self.primary.as_ref()).is_none_or(|primary| primary.set_app_running(true)) {
             info!(term = term.term, "starting what runs only on the writer");
             let over = self.stopped.child_token();
@@ -325,6 +340,7 @@ impl Placement {
                 tokio::select! {
                     () = self.ends(term) => {}
                     () = refused => {}
+                    () = revoked => {}
                     () = expired => {}
                     () = over.cancelled() => {}
                 }

@@ -1,13 +1,16 @@
 //! `exec`, which becomes a command of the app, and the internal command `run-script`.
 
+use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::{fs, io};
 
 use basic_agent_app::command::AppCommand;
 use basic_agent_app::syntax::parse_env;
+use basic_agent_cluster::stores::databases::SQLITE_FILES;
 use basic_agent_config::{Config, Environment, Sources};
 use basic_agent_setup::systemd::service;
+use basic_agent_types::database::DatabaseStatus;
 use basic_agent_types::jobs::WriterStatus;
 use clap::Args;
 
@@ -104,6 +107,13 @@ async fn require_writer(
         || settings.may_adopt_paths();
     if !(settings.replicates_sqlite_files() && has_files) {
         return Ok(());
+    }
+    if settings.replicates_sqlite_beside_server() {
+        let stores: BTreeMap<String, DatabaseStatus> =
+            client.get(Target::new("/v1/databases")).await?.json()?;
+        if !stores.contains_key(SQLITE_FILES) {
+            return Ok(());
+        }
     }
     let status: WriterStatus = client.get(Target::new("/v1/writer")).await?.json()?;
     if status.is_writer {

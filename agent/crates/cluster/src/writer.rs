@@ -66,6 +66,11 @@ impl Writer {
         }
     }
 
+    /// This node's name.
+    pub fn node(&self) -> &str {
+        &self.node
+    }
+
     /// The further database servers.
     pub fn databases(&self) -> &Databases {
         &self.databases
@@ -122,7 +127,8 @@ impl Writer {
         own.chain(self.databases.logical_slots()).collect()
     }
 
-    /// Hands the role to `node` at an operator's request. An override also applies to Redis, if `node` is this one.
+    /// Hands the role to `node` at an operator's request. An override also applies to the SQLite files beside a
+    /// server, and to Redis if `node` is this one.
     ///
     /// # Errors
     /// If that node cannot take it, or the cluster has no writer.
@@ -130,7 +136,8 @@ impl Writer {
         if let Some(redis) = self.redis.store().filter(|_| node == self.node) {
             redis.follow_override(consent);
         }
-        self.change(node, consent).await
+        self.change(node, consent).await?;
+        self.databases.follow_override(node, consent).await
     }
 
     /// Hands the role to `node` by a vote, which loses no acknowledged write, and then those of the further servers.

@@ -270,9 +270,13 @@ impl Config {
         has_one_writer && (self.mirror || self.node.is_rehearsal()) || self.node.is_standby_site()
     }
 
-    /// Whether the SQLite files in the app's directories are replicated. They need the writer record for themselves.
+    /// Whether the SQLite files in the app's directories are replicated. Only one node may write them.
     pub fn replicates_sqlite_files(&self) -> bool {
-        let is_record_taken = self.database.is_per_node() || self.database.server.is_some();
-        self.run_on == RunOn::Writer && !is_record_taken
+        self.run_on == RunOn::Writer && !self.database.is_per_node()
+    }
+
+    /// Whether they need a writer record of their own for that, because a database server has the cluster's.
+    pub fn replicates_sqlite_beside_server(&self) -> bool {
+        self.replicates_sqlite_files() && self.database.server.is_some()
     }
 }

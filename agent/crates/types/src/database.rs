@@ -57,6 +57,23 @@ pub struct ApplySchema {
     pub why: Option<String>,
 }
 
+/// Restarts a database server that the agent runs.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RestartServer {
+    /// The server of `[databases.NAME]`. By default, it is that of `[database]`.
+    pub name: Option<String>,
+    pub by: Option<String>,
+    pub why: Option<String>,
+}
+
+/// A completed restart.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ServerRestarted {
+    /// The nodes whose servers have restarted, in that order.
+    pub nodes: Vec<String>,
+}
+
 /// Replaces this node's differing rows with the cluster's.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

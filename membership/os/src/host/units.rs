@@ -160,6 +160,9 @@ pub fn of_server(data_dir: &Path, running: Option<String>) -> Vec<String> {
     found
 }
 
+/// Where a running agent keeps the stand-ins for those units. systemd prefers this directory to `/etc`.
+pub const STAND_INS: &str = "/run/systemd/system.control";
+
 /// The units with which the distributions run a server on this data directory. The host need not have them.
 pub fn packaged_for(data_dir: &Path) -> Vec<String> {
     let Ok(below) = data_dir.strip_prefix("/var/lib") else {

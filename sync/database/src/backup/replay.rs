@@ -189,7 +189,7 @@ impl Replay {
     /// SQLite's files: the URL's under the empty name, and the others by a directory's name, a slash and a path.
     pub fn sqlite_files(&self) -> BTreeMap<String, PathBuf> {
         match self.server {
-            Some(_) => BTreeMap::new(),
+            Some(_) => self.stream.sqlite_files.clone(),
             None => self.stream.files.clone(),
         }
     }

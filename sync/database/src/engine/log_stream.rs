@@ -72,6 +72,9 @@ pub(crate) enum Change {
     },
     /// Keeps the named files, and deletes all others.
     Keep(Vec<String>),
+    /// In a server's stream, the changes between these two concern the SQLite files beside it, and none of the server's.
+    BeginSqlite,
+    EndSqlite,
 }
 
 /// The files that a stream has produced, by their names in it.

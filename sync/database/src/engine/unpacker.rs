@@ -17,6 +17,10 @@ pub(crate) struct Unpacker {
     directory: Directory,
     /// A reader removes those that it has used up.
     pub(crate) files: Files,
+    /// The SQLite files beside a server.
+    pub(crate) sqlite_files: Files,
+    /// Whether the changes concern those.
+    is_sqlite: bool,
     /// Receives the base copy. Without it, that is discarded.
     pub(crate) base: Option<PipeWriter>,
     pub(crate) has_base: bool,
@@ -34,6 +38,8 @@ impl Unpacker {
         Self {
             directory,
             files: Files::new(),
+            sqlite_files: Files::new(),
+            is_sqlite: false,
             base,
             has_base: false,
             count: 0,
@@ -45,7 +51,7 @@ impl Unpacker {
 
     /// Fails if the stream ends within a change.
     pub(crate) fn require_whole(&self) -> io::Result<()> {
-        if self.remaining == 0 && self.line.is_empty() {
+        if self.remaining == 0 && self.line.is_empty() && !self.is_sqlite {
             Ok(())
         } else {
             Err(io::ErrorKind::UnexpectedEof.into())
@@ -71,23 +77,36 @@ impl Unpacker {
                 file.set_permissions(Permissions::from_mode(mode & 0o777 | 0o600))?;
             }
             Change::Keep(names) => {
-                for (_, path) in self.files.extract_if(.., |name, _| !names.contains(name)) {
+                for (_, path) in self
+                    .current()
+                    .extract_if(.., |name, _| !names.contains(name))
+                {
                     paths::remove_file(path)?;
                 }
             }
+            Change::BeginSqlite => self.is_sqlite = true,
+            Change::EndSqlite => self.is_sqlite = false,
         }
         Ok(())
     }
 
+    fn current(&mut self) -> &mut Files {
+        if self.is_sqlite {
+            &mut self.sqlite_files
+        } else {
+            &mut self.files
+        }
+    }
+
     fn open(&mut self, name: String) -> io::Result<File> {
-        if let Some(path) = self.files.get(&name) {
+        if let Some(path) = self.current().get(&name) {
             return paths::open_with(path, OFlags::WRONLY, 0);
         }
         self.count += 1;
         let path = self.directory.join(&self.count.to_string());
         let file = paths::create_new(&path, 0o600)?;
         fchown(&file, Some(self.directory.owner.user), None)?;
-        self.files.insert(name, path);
+        self.current().insert(name, path);
         Ok(file)
     }
 }
@@ -127,6 +146,24 @@ impl Write for Unpacker {
 mod tests {
     use super::super::log_stream::write_bytes;
     use super::*;
+
+    #[test]
+    fn a_servers_files_and_the_sqlite_files_beside_it_do_not_replace_each_other() {
+        let scratch = tempfile::tempdir().unwrap();
+        let mut unpacker = Unpacker::new(Directory::open(scratch.path()).unwrap(), None);
+        write_bytes("log/1", 0, b"server", &mut unpacker).unwrap();
+        write_bytes("log/2", 0, b"server", &mut unpacker).unwrap();
+        Change::BeginSqlite.write(&mut unpacker).unwrap();
+        write_bytes("log/1", 0, b"sqlite", &mut unpacker).unwrap();
+        let kept = Change::Keep(vec!["log/1".to_owned()]);
+        kept.write(&mut unpacker).unwrap();
+        assert!(unpacker.require_whole().is_err());
+        Change::EndSqlite.write(&mut unpacker).unwrap();
+        unpacker.require_whole().unwrap();
+        let read = |files: &Files| Vec::from_iter(files.values().flat_map(std::fs::read));
+        assert_eq!(read(&unpacker.files), [b"server", b"server"]);
+        assert_eq!(read(&unpacker.sqlite_files), [b"sqlite"]);
+    }
 
     #[test]
     fn the_files_do_not_depend_on_where_the_stream_is_cut() {

@@ -45,7 +45,15 @@ pub(crate) fn write_log(
         let names = names.iter().cloned().chain([MAIN.to_owned()]);
         Change::Keep(names.collect()).write(&mut spool)?;
     }
+    let is_section = store.is_beside_server() && spool.stream_position()? > 0;
     spool.flush()?;
     spool.rewind()?;
-    io::copy(spool.get_mut(), to).map(|_| cursor)
+    if is_section {
+        Change::BeginSqlite.write(to)?;
+    }
+    io::copy(spool.get_mut(), to)?;
+    if is_section {
+        Change::EndSqlite.write(to)?;
+    }
+    Ok(cursor)
 }

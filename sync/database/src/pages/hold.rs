@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use basic_database_types::{Barrier, Code, Error};
+use basic_writer::Record;
 use futures_util::future::{FutureExt as _, OptionFuture};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -36,6 +37,10 @@ pub struct Permit {
 }
 
 impl View {
+    fn is_in_force(&self) -> bool {
+        !self.config.is_beside_server || self.quorum.record.is_some()
+    }
+
     pub(super) fn tickets(&self) -> Tickets {
         let nodes = self.peers.iter().chain([(&self.config.node, &self.own)]);
         nodes
@@ -50,8 +55,10 @@ impl View {
         sent: Instant,
         is_durable: impl FnOnce(&Status) -> bool,
     ) -> Option<Result<(), &'static str>> {
-        let record = (self.record())
-            .filter(|record| self.term_started <= sent && record.writer.name == node);
+        // The app may run before the first term begins, and no other node can have been the writer then.
+        let is_same_term = |record: &Record| self.term_started <= sent || record.version.term == 1;
+        let record =
+            (self.record()).filter(|record| is_same_term(record) && record.writer.name == node);
         match record.map(|record| self.leader(record)) {
             None => Some(Err("the writer changed")),
             Some(Some(writer)) if is_durable(writer) => Some(Ok(())),
@@ -126,8 +133,31 @@ impl Primary {
         self.0.config.has_files()
     }
 
+    /// Whether the files are this store's. Beside a database server, they are not until it has a record.
+    pub fn is_in_force(&self) -> bool {
+        self.view().is_in_force()
+    }
+
+    /// Waits until [`Primary::is_in_force`] holds.
+    pub async fn until_in_force(&self) {
+        self.until(View::is_in_force).await;
+    }
+
+    /// Whether the app's directories have a SQLite file.
+    pub fn has_found_files(&self) -> bool {
+        !self.view().found_files.is_empty()
+    }
+
+    /// Waits until [`Primary::has_found_files`] holds.
+    pub async fn until_files_found(&self) {
+        self.until(|view| !view.found_files.is_empty()).await;
+    }
+
     /// Whether this node has been the writer since `sent`, and all commits so far would survive its loss.
     pub fn is_durable(&self, sent: Instant) -> bool {
+        if !self.is_in_force() {
+            return true;
+        }
         let pass = self.0.store.activity.covering_pass();
         let view = self.view();
         let is_durable = |_: &Status| view.requests.durable_pass >= Some(pass);
@@ -168,7 +198,7 @@ impl Primary {
     /// # Errors
     /// If the client must not see the response.
     pub async fn hold(&self, node: &str, sent: Instant) -> Result<()> {
-        if !self.holds_responses() {
+        if !self.holds_responses() || !self.is_in_force() {
             return Ok(());
         }
         let own = &self.0.config.node;

@@ -516,6 +516,7 @@ impl Reconciler {
             && member.is_some_and(|it| it.lineage.is_overridden_by(lineage));
         let mut names = std::collections::BTreeSet::from_iter(self.store.names().to_vec());
         names.extend(path.map(|_| MAIN.to_owned()));
+        names.extend(self.uncopied_files());
         let store = self.store.clone();
         let saved_main = blocking(move || {
             let _access = store.close();
@@ -542,6 +543,19 @@ impl Reconciler {
                 state.undone = saved_main.map(|path| path.display().to_string());
             }
         })
+    }
+
+    /// The files that a former writer of the database server may have had to itself, before they had a store. In an adopted
+    /// path, the mirror has made all nodes' files equal.
+    fn uncopied_files(&self) -> Vec<String> {
+        let view = self.primary.view();
+        let is_new = view.config.is_beside_server && view.local.member.is_none();
+        let is_configured = |name: &&String| {
+            let directory = name.split_once('/').map(|(directory, _)| directory);
+            directory.is_some_and(|directory| view.config.directories.contains_key(directory))
+        };
+        let found = view.found_files.iter().filter(|_| is_new);
+        found.filter(is_configured).cloned().collect()
     }
 
     /// Whether the sequence numbers are unreliable: this node's may be older than its files, and a writer that has

@@ -170,6 +170,10 @@ impl Store {
         &self.config.directory
     }
 
+    pub(super) fn is_beside_server(&self) -> bool {
+        self.config.is_beside_server
+    }
+
     pub(super) fn digest(&self, name: &str) -> Digest {
         Digest::new(&self.config.directory, name)
     }

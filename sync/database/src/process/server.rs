@@ -1,6 +1,7 @@
 //! A server's process.
 
 use std::ffi::OsStr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,6 +22,8 @@ pub struct Launch {
     pub words: Vec<String>,
     /// Further variables of the server's environment, which may hold a password.
     pub variables: Vec<(String, String)>,
+    /// The data directory in the settings. `None` for a temporary server.
+    pub data_dir: Option<PathBuf>,
     /// The server is stopped with SIGINT instead of SIGTERM.
     pub interrupt: bool,
     /// Cancelling this token stops the server.
@@ -51,6 +54,7 @@ impl Launch {
             variables: variables
                 .map(|(name, value)| (text(name), text(value)))
                 .collect(),
+            data_dir: None,
             interrupt,
             stop: CancellationToken::new(),
             is_starting: Arc::default(),

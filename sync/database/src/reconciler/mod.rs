@@ -4,11 +4,12 @@
 //! - `lead`, `follow`: the goals of a writer and of a standby.
 //! - `rollback`: replaces the writer's data with an earlier state.
 //! - `volatile`: carries unlogged and MEMORY tables through a handover, and reports lost replication slots.
-//! - `probe`, `process`: observe the server.
+//! - `probe`, `logins`, `process`: observe the server.
 
 pub mod control_loop;
 mod follow;
 mod lead;
+mod logins;
 mod probe;
 mod process;
 mod rollback;
@@ -35,9 +36,6 @@ use crate::{Primary, Result};
 
 /// A server that does not respond for this long is restarted.
 pub(crate) const HANG_MAX: Duration = Duration::from_secs(30);
-/// How often the agent logs in anew, as most apps do for each request, and how long that may take.
-const LOGIN_INTERVAL: Duration = Duration::from_secs(10);
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// How much longer maintenance waits while the server is idle.
 const IDLE_MAINTENANCE_DELAY: Duration = Duration::from_secs(4);
@@ -90,8 +88,15 @@ impl Reconcile for Reconciler {
             self.copy_last_volatile_tables(server, Occasion::Stopping)
                 .await;
         }
-        if is_spent || is_stopping || is_disowned || *goal == Goal::Stop {
+        let restarts = self.primary.view().restarts;
+        let is_restart = restarts != self.primary.view().local.restarts;
+        if is_spent || is_stopping || is_disowned || is_restart || *goal == Goal::Stop {
             self.stop().await;
+        }
+        if is_restart {
+            // From here on, a failure is the new server's.
+            self.recover();
+            self.primary.update(|view| view.local.restarts = restarts);
         }
         if !matches!(goal, Goal::Follow { .. }) {
             self.primary.update(|view| view.local.is_copying = false);
@@ -249,7 +254,7 @@ impl Reconciler {
                 let node = self.primary.view().quorum.node.clone();
                 let upstream = self.upstream.local_addr()?.port();
                 let nodes = self.primary.view().expected().count() + 1;
-                let launch = engine
+                let mut launch = engine
                     .launch(&Start {
                         node: &node,
                         port,
@@ -258,6 +263,7 @@ impl Reconciler {
                         apps: connection_limit::apps(&self.primary.0.config, nodes),
                     })
                     .await?;
+                launch.data_dir = Some(self.primary.0.config.data_dir.clone());
                 launch.is_starting.store(engine.has_relay_log(), Relaxed);
                 info!(
                     engine = engine.version(),
@@ -363,7 +369,7 @@ impl Reconciler {
             outcome = work => outcome,
             error = server.process.exit() => Err(error),
             error = self.keep_up(server, &connection) => Err(error),
-            error = server.ignores_logins(&connection) => Err(error),
+            error = server.ignores_logins(&self.primary, &connection) => Err(error),
             () = self.primary.until(is_promoted) => Err(Error::new(Code::Server, "this standby was made writable without the agent")),
             () = watchdog => Err(Error::new(Code::Server, format!("the database server did not respond for {HANG_MAX:?}"))),
         }
@@ -456,31 +462,6 @@ impl Reconciler {
 }
 
 impl Server {
-    /// Returns once the server leaves a new client waiting, while it still serves the `established` ones. A refusal is
-    /// a response, and a login may wait for a lock on the accounts.
-    async fn ignores_logins(&self, established: &ReconnectingSession) -> Error {
-        loop {
-            sleep(LOGIN_INTERVAL).await;
-            let logs_in = async |limit| timeout(limit, self.log_in_and_out()).await.is_ok();
-            if logs_in(LOGIN_TIMEOUT).await {
-                continue;
-            }
-            let asking = established.with(|session| async move { session.has_lock_wait().await });
-            // The second attempt rules out that the whole host was paused during the first.
-            if matches!(asking.await, Ok(false)) && !logs_in(LOGIN_TIMEOUT / 3).await {
-                let message =
-                    format!("the database server accepted no new connection for {LOGIN_TIMEOUT:?}");
-                return Error::new(Code::Server, message);
-            }
-        }
-    }
-
-    async fn log_in_and_out(&self) {
-        if let Ok(session) = self.engine.connect(self.port).await {
-            session.close().await;
-        }
-    }
-
     fn connection(&self) -> ReconnectingSession {
         ReconnectingSession::new(self.engine.clone(), self.port)
     }

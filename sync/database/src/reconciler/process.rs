@@ -26,6 +26,22 @@ pub(super) fn is_outdated(directory: &Directory) -> bool {
     program.is_some_and(|program| program.to_string_lossy().ends_with(" (deleted)"))
 }
 
+/// How often the server's main thread, which accepts the connections, has given up the CPU. `None` if that is unknown, or if the
+/// thread runs or waits for the CPU.
+pub(super) fn wakeups_if_asleep(directory: &Directory) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{}/status", pid(directory)?)).ok()?;
+    let field = |name| {
+        status
+            .lines()
+            .find_map(|line| Some(line.strip_prefix(name)?.trim()))
+    };
+    let is_asleep = !field("State:")?.starts_with('R');
+    field("voluntary_ctxt_switches:")?
+        .parse()
+        .ok()
+        .filter(|_| is_asleep)
+}
+
 /// Ends a server that an earlier process of this agent has left behind. Only a process with this
 /// node's id among its arguments is touched.
 pub(super) async fn end_orphan(engine: &dyn Engine, node: &Node) {

@@ -80,6 +80,8 @@ pub(crate) struct Local {
     pub(crate) has_copy_failed: bool,
     /// Why the last handover was called off.
     pub(crate) refused_handover: Option<Error>,
+    /// The number of requested restarts for which the server has been stopped.
+    pub(crate) restarts: u64,
     pub(crate) is_copying: bool,
     pub(crate) is_full: bool,
     /// The running server's program has been replaced.

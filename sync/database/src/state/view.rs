@@ -45,6 +45,7 @@ pub(crate) struct Pursuit {
     pub(crate) term: Option<Version>,
     /// The voter's id. Under a new one, the data no longer counts and must be replaced.
     id: u64,
+    restarts: u64,
 }
 
 /// An operator's `adopt`, until it has ended.
@@ -111,6 +112,8 @@ pub(crate) struct View {
     /// The agent is stopping, and its backup must have the last commit, so the server gets no more clients.
     pub(crate) refuses_clients: bool,
     pub(crate) shutdown: Option<Shutdown>,
+    /// Counts the restarts of the server that operators have asked for.
+    pub(crate) restarts: u64,
     pub(crate) requests: Requests,
     /// The app or a job that the agent has launched for the writer still runs.
     pub(crate) app_runs: bool,
@@ -215,6 +218,7 @@ impl View {
             leaving: false,
             refuses_clients: false,
             shutdown: None,
+            restarts: 0,
             requests: Requests::default(),
             app_runs: false,
             found_files: Arc::default(),
@@ -268,12 +272,15 @@ impl View {
             goal: self.goal(),
             term: self.term,
             id: self.quorum.node.id,
+            restarts: self.restarts,
         }
     }
 
     /// Whether the reconciler must start over. A founder changes the term itself.
     pub(crate) fn is_outdated(&self, pursuit: &Pursuit) -> bool {
-        let has_moved = self.term != pursuit.term || self.quorum.node.id != pursuit.id;
+        let has_moved = self.term != pursuit.term
+            || self.quorum.node.id != pursuit.id
+            || self.restarts != pursuit.restarts;
         self.goal() != pursuit.goal || has_moved && pursuit.goal != Goal::Found
     }
 
@@ -572,7 +579,8 @@ impl View {
                 .unwrap_or_default(),
             has_snapshots: local.has_snapshots,
             contents: local.contents,
-            disposable: self.config.is_disposable,
+            disposable: self.config.is_disposable
+                || self.config.is_beside_server && self.isolation.is_some(),
             lineage: self.member().map(|member| member.lineage.clone()),
             former: local
                 .member

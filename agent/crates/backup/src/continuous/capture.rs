@@ -152,6 +152,8 @@ impl Continuous {
     ) -> Result<()> {
         let mut files = Files::new(self, chain, last.as_ref());
         let mut database = last.map(|mark| mark.database);
+        // A cursor does not outlast the agent, so the SQLite files always begin with a whole copy.
+        let mut sqlite = None;
         let mut requests = self.flush_request.subscribe();
         loop {
             let request = *requests.borrow_and_update();
@@ -164,6 +166,7 @@ impl Continuous {
                 return Ok(());
             };
             database = Some(cursor.clone());
+            sqlite = self.write_sqlite_files(sqlite, to).await?;
             // The files come second, so that they include those that the database refers to.
             if let Some(files) = &mut files {
                 to.kind = FILES;
@@ -186,6 +189,23 @@ impl Continuous {
                 requests.changed(),
             )
             .await;
+        }
+    }
+
+    /// Writes the changed pages of the SQLite files beside the server, or all pages if their log does not continue `since`.
+    async fn write_sqlite_files(
+        &self,
+        since: Option<LogCursor>,
+        to: &mut Cutter,
+    ) -> Result<Option<LogCursor>> {
+        let Some(pages) = (self.sqlite_files.as_ref()).filter(|pages| pages.is_in_force()) else {
+            return Ok(None);
+        };
+        // Their role follows the server's. If it does not, the write below says so.
+        let _ = timeout(ROUND_MAX, pages.until_open_writer()).await;
+        match pages.write_log(since.as_ref(), to).await.map_err(other)? {
+            None => pages.write_log(None, to).await.map_err(other),
+            cursor => Ok(cursor),
         }
     }
 

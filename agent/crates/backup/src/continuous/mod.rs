@@ -88,6 +88,8 @@ pub struct Continuous {
     database: Option<String>,
     /// The logs of the further databases, which this one runs and reports on.
     further: Vec<Arc<Self>>,
+    /// What replicates the SQLite files beside a server. Their pages are part of that server's stream.
+    sqlite_files: Option<Primary>,
     directories: Option<Directories>,
     records: Records,
     has_redis: bool,
@@ -159,6 +161,7 @@ impl Continuous {
         });
         Some(Arc::new(Self {
             further: further.collect(),
+            sqlite_files: (node.databases.sqlite_files()).map(|files| files.pages().clone()),
             directories: node.directories.clone(),
             has_redis: settings.redis.is_some(),
             redis: node.redis.store().cloned(),
@@ -183,6 +186,7 @@ impl Continuous {
             primary,
             database: None,
             further: Vec::new(),
+            sqlite_files: None,
             directories: None,
             records,
             has_redis: false,

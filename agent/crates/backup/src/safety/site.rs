@@ -13,7 +13,8 @@ pub(super) enum Visitors {
 /// With `writer`, only that node's app serves.
 pub(super) fn judge(nodes: &[NodeCandidacy], writer: Option<&str>) -> Visitors {
     use ConditionKind::{
-        AppWaiting, OnlyCheckFails, PageDiverted, PagesFail, SharedSymptom, Starting, Unreachable,
+        AppWaiting, OnlyCheckFails, PageDiverted, PagesFail, PathBroken, SharedSymptom, Starting,
+        Unreachable,
     };
     let has = |node: &NodeCandidacy, kinds: &[ConditionKind]| {
         kinds.iter().any(|kind| node.condition(*kind).is_some())
@@ -27,9 +28,21 @@ pub(super) fn judge(nodes: &[NodeCandidacy], writer: Option<&str>) -> Visitors {
             .iter()
             .any(|condition| condition.kind.makes_unhealthy());
         (is_healthy || has(node, &[OnlyCheckFails]))
-            && !has(node, &[PagesFail, PageDiverted, AppWaiting, SharedSymptom])
+            && !has(
+                node,
+                &[
+                    PagesFail,
+                    PathBroken,
+                    PageDiverted,
+                    AppWaiting,
+                    SharedSymptom,
+                ],
+            )
     };
     let failure = |node: &NodeCandidacy| {
+        if let Some(broken) = node.condition(PathBroken) {
+            return Some(format!("on {}, {}", node.node, broken.reason));
+        }
         let failure = node.condition(PagesFail)?;
         let lock = node
             .condition(ConditionKind::LockWait)
@@ -44,7 +57,7 @@ pub(super) fn judge(nodes: &[NodeCandidacy], writer: Option<&str>) -> Visitors {
     let nodes = || nodes.iter().filter(could_serve);
     if nodes().any(serves) {
         Visitors::Served
-    } else if nodes().all(|node| has(node, &[PagesFail])) {
+    } else if nodes().all(|node| has(node, &[PagesFail, PathBroken])) {
         nodes()
             .find_map(failure)
             .map_or(Visitors::Unknown, Visitors::Refused)

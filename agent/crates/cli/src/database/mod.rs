@@ -10,7 +10,7 @@ use std::time::Duration;
 use basic_agent_types::Attribution;
 use basic_agent_types::database::{
     Adopt, ApplySchema, ConflictResolution, DatabaseStatus, PauseFailover, ResolveConflict,
-    SetWriter,
+    RestartServer, ServerRestarted, SetWriter,
 };
 use basic_agent_types::jobs::WriterStatus;
 use basic_database_types::{Outcome, Plan, Topology, Verification};
@@ -31,6 +31,7 @@ use basic_agent_cluster::stores::database::settings;
 use basic_agent_cluster::stores::primary;
 use basic_agent_config::durations::parse_duration;
 use basic_agent_config::{Config, Environment, Loaded, Sources};
+use basic_agent_mirror::system::dpkg;
 use basic_agent_setup::systemd::service;
 
 /// Flags of `database`.
@@ -85,6 +86,14 @@ enum Action {
     },
     /// End a pause of automatic failover.
     Resume,
+    /// With topology primary, restart the server, so that it reads its settings again.
+    ///
+    /// On the writer, this restarts the standbys' servers first, and lends the role to one of them while its own restarts.
+    Restart {
+        /// Do nothing while packages are installed. Their scripts stop and start the server's usual unit, which runs this.
+        #[arg(long, hide = true)]
+        unless_apt_runs: bool,
+    },
     /// With topology primary, run psql, mariadb or mysql as the administrator, connected to the writer.
     Shell {
         /// Further arguments of that program.
@@ -338,6 +347,19 @@ impl Database {
             }
             Action::Pause { time } => return self.pause(*time, client, output).await,
             Action::Resume => return self.pause(Duration::ZERO, client, output).await,
+            Action::Restart { unless_apt_runs } => {
+                let is_installing =
+                    || dpkg::is_locked().map_err(|error| CliError::Agent(error.into()));
+                if *unless_apt_runs && is_installing()? {
+                    return output.line("an upgrade does not restart the server; run `basic-agent database restart` afterwards");
+                }
+                let name = self.name.clone();
+                let body = json!(RestartServer { name, by, why }).to_string();
+                let response = client
+                    .post(Target::new("/v1/database/restart"), body.into())
+                    .await?;
+                return self.print::<ServerRestarted>(response.json()?, output);
+            }
             Action::Shell { .. } => unreachable!("it does not use the API"),
             Action::Writer { check: true, .. } => {
                 let status: WriterStatus = client.get(Target::new("/v1/writer")).await?.json()?;

@@ -1,6 +1,6 @@
 //! The results of the `database` commands as text.
 
-use basic_agent_types::database::DatabaseStatus;
+use basic_agent_types::database::{DatabaseStatus, ServerRestarted};
 use basic_database_types::{Code, Error, Outcome, Plan, Topology, Verification};
 use basic_rows::{Conflict, Conflicts, LostValues};
 use serde::Serialize;
@@ -93,6 +93,15 @@ impl Render for DatabaseStatus {
             }
         }
         text
+    }
+}
+
+impl Render for ServerRestarted {
+    fn render(&self, _: &Output) -> String {
+        line(format!(
+            "restarted the database server on {}",
+            self.nodes.join(", ")
+        ))
     }
 }
 

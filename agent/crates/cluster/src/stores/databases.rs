@@ -2,8 +2,12 @@
 //!
 //! So one server's failure stops no other. The node that is the writer of `[database]` takes the others' roles over
 //! whenever it can, because the app's queries are fastest there.
+//!
+//! The SQLite files beside those servers are one more such instance; see `sqlite_files`.
 
+mod restart;
 mod source;
+mod sqlite_files;
 mod votes;
 
 use std::collections::BTreeMap;
@@ -27,13 +31,14 @@ use tracing::{info, warn};
 
 pub use self::source::AWAITED_SOURCE_FILE;
 use self::source::AwaitedSource;
+pub use self::sqlite_files::{SQLITE_FILES, SqliteFiles};
 use self::votes::Votes;
 use crate::conditions::Conditions;
 use crate::instrumentation::{Encoder, Monitored};
 use crate::records::Records;
 use crate::rpc::Rpc;
 use crate::stores::primary::OpenedPrimary;
-use crate::stores::{adoption, database, pause};
+use crate::stores::{adoption, database, directories, pause};
 
 /// How long a starting agent waits for the servers before it starts the app. One that is broken must not keep the site down.
 const START_MAX: Duration = Duration::from_secs(15);
@@ -50,6 +55,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(600);
 pub struct Databases {
     node: String,
     servers: BTreeMap<String, Server>,
+    sqlite_files: Option<SqliteFiles>,
+    restarts: Option<restart::Restarts>,
     /// Also those with which this node only votes.
     voters: watch::Sender<Vec<Voter>>,
     is_running: watch::Sender<bool>,
@@ -77,8 +84,6 @@ pub struct Parts {
     /// The server of `[database]`.
     pub first: Option<Primary>,
     pub launcher: Launcher,
-    /// Commits wait there for the files that precede them.
-    pub barrier: Option<Barrier>,
 }
 
 /// What [`Databases::leave`] needs to know from before the drain.
@@ -116,6 +121,15 @@ impl Databases {
             tasks.extend([voting, running.boxed()]);
             this.servers.insert(name.to_owned(), server);
         }
+        if settings.replicates_sqlite_beside_server() && directories::settings(settings).is_some() {
+            let vote = votes.open_for_sqlite_files(settings)?;
+            let opened = SqliteFiles::open(settings, parts, vote, this.is_running.subscribe());
+            if let Some((files, running)) = opened {
+                this.sqlite_files = Some(files);
+                tasks.push(running.boxed());
+            }
+        }
+        this.serve_restarts(parts);
         tasks.push(votes.serve().boxed());
         Ok((this, select_all(tasks).map(drop).boxed()))
     }
@@ -125,10 +139,50 @@ impl Databases {
         self.is_running.send_replace(true);
     }
 
-    pub fn get(&self, name: &str) -> Option<&Server> {
-        self.servers.get(name)
+    /// Makes the commits wait for the files that precede them. Call it before [`Databases::allow_start`].
+    pub fn set_barrier(&self, barrier: &Barrier) {
+        for server in self.servers.values() {
+            server.primary.set_barrier(barrier.clone());
+        }
     }
 
+    /// A further server, or the store of the SQLite files.
+    pub fn get(&self, name: &str) -> Option<&Server> {
+        let mut reported = self.with_files(SqliteFiles::is_reported);
+        reported.find_map(|(own, server)| (own == name).then_some(server))
+    }
+
+    pub fn sqlite_files(&self) -> Option<&SqliteFiles> {
+        self.sqlite_files.as_ref()
+    }
+
+    /// The further servers, and the store of the SQLite files once that has a writer record.
+    pub(crate) fn roles(&self) -> impl Iterator<Item = (&str, &Server)> {
+        self.with_files(|files| files.pages().is_in_force())
+    }
+
+    fn with_files(
+        &self,
+        counts: fn(&SqliteFiles) -> bool,
+    ) -> impl Iterator<Item = (&str, &Server)> {
+        let files = self.sqlite_files.iter().filter(move |files| counts(files));
+        self.iter()
+            .chain(files.map(|files| (SQLITE_FILES, &files.server)))
+    }
+
+    /// Extends an operator's override of the cluster's voters to the stores without which the app cannot start.
+    ///
+    /// # Errors
+    /// If `node` cannot take such a role.
+    pub async fn follow_override(&self, node: &str, consent: Consent) -> Result<(), Error> {
+        let Some(files) = &self.sqlite_files else {
+            return Ok(());
+        };
+        let followed = files.follow_override(node, consent).await;
+        followed.map_err(|error| not_yet_writer(node, SQLITE_FILES, error))
+    }
+
+    /// The further servers.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Server)> {
         self.servers
             .iter()
@@ -136,7 +190,7 @@ impl Databases {
     }
 
     pub fn statuses(&self) -> BTreeMap<String, DatabaseStatus> {
-        self.iter()
+        self.with_files(SqliteFiles::is_reported)
             .map(|(name, server)| (name.to_owned(), server.status()))
             .collect()
     }
@@ -171,7 +225,7 @@ impl Databases {
 
     /// Refuses a planned change of the writer to a node that could not have every server's role.
     pub(crate) fn check_successor(&self, node: &str) -> Result<(), Error> {
-        match self.iter().find(|(_, server)| !server.can_lead(node)) {
+        match self.roles().find(|(_, server)| !server.can_lead(node)) {
             None => Ok(()),
             Some((name, _)) => Err(Error::new(
                 basic_database_types::Code::Redundancy,
@@ -185,27 +239,21 @@ impl Databases {
 
     /// Moves the roles that `node` can have to it, by a vote. It takes the others once it can.
     pub(crate) async fn hand_over(&self, node: &str) -> Result<(), Error> {
-        for (name, server) in self.iter().filter(|(_, server)| server.can_lead(node)) {
+        for (name, server) in self.roles().filter(|(_, server)| server.can_lead(node)) {
             let moved = server.primary.change_writer(node, Consent::Vote).await;
-            moved.map_err(|error| {
-                let message =
-                    format!("{node} is the writer, but not yet of the database {name}: {error}");
-                Error::new(error.code, message).next(format!(
-                    "it takes that role once it can; see `basic-agent database --name {name} status`"
-                ))
-            })?;
+            moved.map_err(|error| not_yet_writer(node, name, error))?;
         }
         Ok(())
     }
 
     /// See [`Voter::stops_with_all`].
     pub async fn announce_stop(&self) -> Departure {
-        let asked = self.iter().map(|(name, server)| async move {
+        let asked = self.roles().map(|(name, server)| async move {
             server.voter.stops_with_all().await.then(|| name.to_owned())
         });
         let voters = self.voters.borrow().clone();
         // A node that only votes takes part in a joint stop too.
-        let is_only_voter = self.servers.is_empty();
+        let is_only_voter = self.servers.is_empty() && self.sqlite_files.is_none();
         let voting = voters.iter().filter(|_| is_only_voter);
         let (joint, _) = tokio::join!(join_all(asked), join_all(voting.map(Voter::stops_with_all)));
         Departure {
@@ -216,9 +264,9 @@ impl Databases {
     /// Gives up the roles and the votes.
     pub async fn leave(&self, departure: &Departure) {
         let moving = self
-            .iter()
+            .roles()
             .filter(|(name, _)| !departure.joint.iter().any(|joint| joint == name));
-        join_all(moving.map(|(_, server)| server.database.leave())).await;
+        join_all(moving.map(|(_, server)| server.primary.leave())).await;
         let voters = self.voters.borrow().clone();
         join_all(voters.iter().map(Voter::leave)).await;
     }
@@ -227,7 +275,12 @@ impl Databases {
     pub async fn stop(&self) {
         // A server that was never started would not confirm its stop.
         if *self.is_running.borrow() {
-            join_all(self.servers.values().map(|server| server.database.stop())).await;
+            let servers = self.servers.values().map(|server| server.database.stop());
+            let files = self.sqlite_files.iter().filter(|files| files.is_awake());
+            tokio::join!(
+                join_all(servers),
+                join_all(files.map(|files| files.pages().stop()))
+            );
         }
     }
 }
@@ -251,9 +304,6 @@ impl Server {
             parts.launcher.clone(),
         )?;
         let primary = opened.primary.clone();
-        if let Some(barrier) = &parts.barrier {
-            primary.set_barrier(barrier.clone());
-        }
         let (database, working) = database::without_peers(settings, &node, primary.clone())?;
         let adopting =
             adoption::task_below(data_dir, settings, database.clone(), Some(primary.clone()));
@@ -269,7 +319,9 @@ impl Server {
             primary,
             voter,
         };
-        let following = server.clone().follow_first(node, parts.first.clone()?);
+        let following = server
+            .clone()
+            .follow_first(node, parts.first.clone()?, BACKOFF_MAX);
         let task = async move {
             tokio::select! {
                 () = running => {}
@@ -302,10 +354,10 @@ impl Server {
     }
 
     /// Takes this server's role whenever this node is the writer of `first`, and can. Never returns.
-    async fn follow_first(self, node: String, first: Primary) {
+    async fn follow_first(self, node: String, first: Primary, backoff_max: Duration) {
         let name = &self.name;
         let mut writer = self.database.writer_changes();
-        let mut backoff = Backoff::new(RETRY_INTERVAL, BACKOFF_MAX);
+        let mut backoff = Backoff::new(RETRY_INTERVAL, backoff_max);
         let mut last_attempt: Option<(Instant, u64)> = None;
         let mut apart_since = None;
         loop {
@@ -352,6 +404,13 @@ impl Server {
     }
 }
 
+fn not_yet_writer(node: &str, name: &str, error: Error) -> Error {
+    let message = format!("{node} is the writer, but not yet of the database {name}: {error}");
+    Error::new(error.code, message).next(format!(
+        "it takes that role once it can; see `basic-agent database --name {name} status`"
+    ))
+}
+
 /// Makes the advice of topology `primary` fit a further server. Unchanged, it would act on the first one.
 pub fn advice_for(name: &str, advice: &str) -> String {
     advice
@@ -365,7 +424,7 @@ pub fn advice_for(name: &str, advice: &str) -> String {
 impl Monitored for Databases {
     fn findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
-        for (name, server) in self.iter() {
+        for (name, server) in self.with_files(SqliteFiles::is_reported) {
             for report in server.status().report.nodes {
                 for problem in report.problems {
                     let severity = match problem.is_warning() {
@@ -389,10 +448,10 @@ impl Monitored for Databases {
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
-        if self.servers.is_empty() {
+        let statuses = self.statuses();
+        if statuses.is_empty() {
             return Ok(());
         }
-        let statuses = self.statuses();
         let series = |value: &dyn Fn(&DatabaseStatus) -> usize| {
             let labelled = statuses
                 .iter()

@@ -1,6 +1,7 @@
 //! Connects topology `primary` to membership, the peer port and the proxy.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ use crate::stores::{self, database, isolation, multiplex};
 
 const METHOD: &str = "primary.1";
 const CLIENTS_METHOD: &str = "primary.clients.1";
+const SQLITE_METHODS: [&str; 2] = ["sqlite-files.1", "sqlite-files.clients.1"];
 /// How often the state of this node's files, and that of a restore, are turned into conditions.
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -63,13 +65,18 @@ fn settings_for(settings: &Config, node: &str) -> Option<basic_database::Config>
     };
     own.has_app_on_all_nodes = runs_on_all_nodes(settings);
     own.serves_only_on_writer = settings.run_on == RunOn::Writer;
-    if settings.replicates_sqlite_files() {
-        own.directories.clone_from(&settings.directories.paths);
-        if stores::directories::settings(settings).is_some() {
-            own.adopted_directory = Some(|name| Some(AdoptedPath::from_name(name)?.root().into()));
-        }
+    if settings.replicates_sqlite_files() && !settings.replicates_sqlite_beside_server() {
+        add_directories(&mut own, settings);
     }
     Some(own)
+}
+
+/// Includes the SQLite files in the replicated directories.
+fn add_directories(own: &mut basic_database::Config, settings: &Config) {
+    own.directories.clone_from(&settings.directories.paths);
+    if stores::directories::settings(settings).is_some() {
+        own.adopted_directory = Some(|name| Some(AdoptedPath::from_name(name)?.root().into()));
+    }
 }
 
 /// A [`Primary`] that does not run yet. The database and the directories are built from it, and its task needs the
@@ -81,7 +88,8 @@ pub struct OpenedPrimary {
     incoming_clients: mpsc::Receiver<Incoming>,
     /// A seed that must respond before this node may found a cluster.
     seed: Option<HostPort>,
-    duty: Duty,
+    /// `None` if the role must stay wherever it is put, whatever the host's conditions.
+    duty: Option<Duty>,
 }
 
 impl OpenedPrimary {
@@ -94,7 +102,25 @@ impl OpenedPrimary {
         launcher: Launcher,
     ) -> Option<Self> {
         let methods = [METHOD, CLIENTS_METHOD];
-        Self::with_methods(methods, settings, conditions, rpc, voter, launcher)
+        let own = settings_for(settings, conditions.cluster().identity().id.as_str())?;
+        let opened = Self::with_methods(methods, own, conditions, rpc, voter, launcher);
+        Some(opened.for_duty(duty(settings), settings))
+    }
+
+    /// The SQLite files beside a database server. Their state is kept in `directory`.
+    pub(crate) fn for_sqlite_files(
+        settings: &Config,
+        directory: PathBuf,
+        conditions: &Conditions,
+        rpc: &Rpc,
+        voter: Voter,
+        launcher: Launcher,
+    ) -> Self {
+        let node = conditions.cluster().identity().id.as_str();
+        let mut own = basic_database::Config::new(node, None, directory);
+        own.is_beside_server = true;
+        add_directories(&mut own, settings);
+        Self::with_methods(SQLITE_METHODS, own, conditions, rpc, voter, launcher)
     }
 
     /// The server of `[databases.NAME]`. `settings` are those in which it is `[database]`.
@@ -109,35 +135,38 @@ impl OpenedPrimary {
         // A method's name lasts as long as the agent.
         let methods =
             [METHOD, CLIENTS_METHOD].map(|method| &*format!("databases.{name}.{method}").leak());
-        Some(Self {
-            duty: Duty::FurtherDatabase,
-            ..Self::with_methods(methods, settings, conditions, rpc, voter, launcher)?
-        })
+        let own = settings_for(settings, conditions.cluster().identity().id.as_str())?;
+        let opened = Self::with_methods(methods, own, conditions, rpc, voter, launcher);
+        Some(opened.for_duty(Duty::FurtherDatabase, settings))
     }
 
     fn with_methods(
         [method, clients_method]: [&'static str; 2],
-        settings: &Config,
+        own: basic_database::Config,
         conditions: &Conditions,
         rpc: &Rpc,
         voter: Voter,
         launcher: Launcher,
-    ) -> Option<Self> {
-        let cluster = conditions.cluster();
-        let own = settings_for(settings, cluster.identity().id.as_str())?;
+    ) -> Self {
         let connect = stores::connect(rpc.clone(), method);
         let connect_client = stores::connect_clients(rpc.clone(), clients_method);
-        let primary = Primary::new(own, voter, connect, connect_client, launcher);
-        let seed = isolation::unmet_seed(settings, cluster);
-        primary.set_isolation(seed.as_ref().map(isolation::seed_is_silent));
-        Some(Self {
-            primary,
+        Self {
+            primary: Primary::new(own, voter, connect, connect_client, launcher),
             conditions: conditions.clone(),
             incoming: rpc.accept(method),
             incoming_clients: rpc.accept(clients_method),
-            seed,
-            duty: duty(settings),
-        })
+            seed: None,
+            duty: None,
+        }
+    }
+
+    /// Lets the host's conditions move the role, and lets the node found a cluster only once its seeds have responded.
+    fn for_duty(mut self, duty: Duty, settings: &Config) -> Self {
+        self.duty = Some(duty);
+        self.seed = isolation::unmet_seed(settings, self.conditions.cluster());
+        let reason = self.seed.as_ref().map(isolation::seed_is_silent);
+        self.primary.set_isolation(reason);
+        self
     }
 
     /// Spawn it once the other members have been discovered. `own` is this node's peer address.
@@ -151,7 +180,16 @@ impl OpenedPrimary {
             duty,
         } = self;
         let cluster = conditions.cluster();
-        let apply = || inform(&primary, &conditions, duty, &records, directories.as_ref());
+        let apply = || match duty {
+            Some(duty) => inform(&primary, &conditions, duty, &records, directories.as_ref()),
+            None => {
+                let membership = Membership {
+                    others: database::others(cluster, &records),
+                    accepting: true,
+                };
+                primary.set_candidacy(membership, HostReport::default());
+            }
+        };
         let observing = async {
             loop {
                 let lag_begins = async {
@@ -197,7 +235,7 @@ impl OpenedPrimary {
             // The members must be known before the node decides whether it is alone.
             biased;
             () = stores::follow_conditions(&conditions, &records, apply) => {}
-            () = observing, if duty != Duty::FurtherDatabase => {}
+            () = observing, if duty.is_some_and(|duty| duty != Duty::FurtherDatabase) => {}
             () = releasing => {}
             () = serving => {}
             () = serving_clients => {}

@@ -52,7 +52,7 @@ impl Writer {
         {
             stores.push("the directories".to_owned());
         }
-        let further = self.databases.iter();
+        let further = self.databases.roles();
         let further = further.filter(|(_, server)| server.database.may_hold_only_copy(node));
         stores.extend(further.map(|(name, _)| format!("the database {name}")));
         if (self.redis.store()).is_some_and(|redis| redis.may_hold_only_copy(node)) {

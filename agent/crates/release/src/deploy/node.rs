@@ -478,6 +478,10 @@ impl Deployments {
     /// Whether the app's database is in files that only the writer may change.
     pub(super) fn migrates_on_writer(&self) -> bool {
         let settings = &self.parts.settings;
+        if settings.replicates_sqlite_beside_server() {
+            let files = self.parts.writer.databases().sqlite_files();
+            return files.is_some_and(|files| files.pages().is_in_force());
+        }
         settings.replicates_sqlite_files() && !settings.database.is_shared()
     }
 

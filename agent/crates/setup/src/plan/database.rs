@@ -48,7 +48,10 @@ fn detect(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()>
         && request
             .value("database.topology")
             .is_none_or(|topology| topology == "primary");
-    if used.len() > 1 && !can_have_several || !used.is_empty() && !files.databases.is_empty() {
+    // SQLite files beside a server are replicated with their directories, if only the writer can write them.
+    let can_have_files = can_have_several && request.value("app.run_on") == Some("writer");
+    let has_both = !used.is_empty() && !files.databases.is_empty();
+    if used.len() > 1 && !can_have_several || has_both && !can_have_files {
         let servers = used
             .iter()
             .map(|it| format!("{} at {}", it.service, it.address));

@@ -125,7 +125,6 @@ pub(super) fn decide(
     local.extend(locks.chain([&request.file]).cloned());
     local.extend(super::stores::paths(plan));
     let has_pages = plan.get("app", "run_on") == Some("writer")
-        && plan.get("database", "data_dir").is_none()
         && plan.get("database", "topology") != Some("per-node");
     for other in BTreeSet::from_iter(all.iter().flat_map(|it| &it.files.databases))
         .into_iter()

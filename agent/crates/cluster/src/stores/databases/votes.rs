@@ -21,6 +21,7 @@ use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use super::Parts;
+use super::sqlite_files::{SQLITE_FILES, Vote};
 use crate::records::Records;
 use crate::rpc::Rpc;
 use crate::stores::voting::{self, Ballot};
@@ -39,6 +40,8 @@ pub(super) struct Votes {
     incoming: mpsc::Receiver<Incoming>,
     ballots: BTreeMap<String, mpsc::Sender<Incoming>>,
     voters: watch::Sender<Vec<Voter>>,
+    /// Whether a node has asked for the vote on the SQLite files' writer.
+    is_asked: watch::Sender<bool>,
 }
 
 impl Votes {
@@ -52,11 +55,37 @@ impl Votes {
             incoming: parts.rpc.accept(METHOD),
             ballots: BTreeMap::new(),
             voters,
+            is_asked: watch::Sender::new(false),
         }
     }
 
     /// Returns the voter for the named server, and its task. Without the `server`'s settings, it is a witness.
     pub(super) fn open(
+        &mut self,
+        name: &str,
+        server: Option<&Config>,
+    ) -> io::Result<(Voter, BoxFuture<'static, ()>)> {
+        let (voter, voting) = self.open_ballot(name, server)?;
+        self.voters.send_modify(|all| all.push(voter.clone()));
+        Ok((voter, voting))
+    }
+
+    /// The vote on the writer of the SQLite files. Its voter is added to `voters` only once its task runs.
+    pub(super) fn open_for_sqlite_files(&mut self, settings: &Config) -> io::Result<Vote> {
+        let (voter, voting) = self.open_ballot(SQLITE_FILES, Some(settings))?;
+        let (voters, own) = (self.voters.clone(), voter.clone());
+        let voting = async move {
+            voters.send_modify(|all| all.push(own));
+            voting.await;
+        };
+        Ok(Vote {
+            voter,
+            voting: voting.boxed(),
+            is_asked: self.is_asked.subscribe(),
+        })
+    }
+
+    fn open_ballot(
         &mut self,
         name: &str,
         server: Option<&Config>,
@@ -75,7 +104,6 @@ impl Votes {
         };
         let (voter, voting) = ballot.open(&self.cluster, &self.rpc)?;
         self.ballots.insert(name.to_owned(), sender);
-        self.voters.send_modify(|all| all.push(voter.clone()));
         Ok((voter, voting.boxed()))
     }
 
@@ -100,7 +128,12 @@ impl Votes {
 
     /// Returns the task of a witness's voter, if this connection is the first to ask for it.
     fn pass_on(&mut self, name: &str, connection: Incoming) -> Option<BoxFuture<'static, ()>> {
-        let is_new = !self.ballots.contains_key(name) && self.ballots.len() < FURTHER_DATABASES_MAX;
+        if name == SQLITE_FILES {
+            self.is_asked.send_replace(true);
+        }
+        // The SQLite files come on top of the servers.
+        let is_new =
+            !self.ballots.contains_key(name) && self.ballots.len() <= FURTHER_DATABASES_MAX;
         let voting = match is_new.then(|| self.open(name, None)).transpose() {
             Ok(opened) => opened.map(|(_, voting)| voting),
             Err(error) => {
@@ -119,7 +152,7 @@ impl Votes {
 async fn read_name(mut connection: Incoming) -> io::Result<(String, Incoming)> {
     let name: String = timeout(NAME_TIMEOUT, frame::read(&mut connection.stream)).await??;
     // It becomes the name of a directory.
-    if !is_name(&name) {
+    if !is_name(&name) && name != SQLITE_FILES {
         return Err(io::ErrorKind::InvalidData.into());
     }
     Ok((name, connection))
