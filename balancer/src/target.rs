@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use http::uri::Scheme;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 
 use crate::gate::ChangeFlag;
 
@@ -41,7 +41,7 @@ impl Target {
     pub async fn connect(&self, version: HttpVersion) -> io::Result<Box<dyn Stream>> {
         Ok(match self {
             Target::Tcp(address) => {
-                let stream = TcpStream::connect(address).await?;
+                let stream = basic_os::direct::connect(*address).await?;
                 stream.set_nodelay(true)?;
                 Box::new(stream)
             }

@@ -146,12 +146,9 @@ impl Site {
     }
 }
 
-/// Loads the kernel's rules for passthrough before the app can respond, or removes those of earlier settings.
+/// Loads the kernel's rules for passthrough before the app can respond, or removes those of earlier settings. The rules refuse
+/// visitors while the agent does not listen, so call it once the forwarder runs.
 pub(super) async fn prepare_passthrough(settings: &Config) {
-    settings
-        .diverted_ports()
-        .into_iter()
-        .for_each(basic_os::listeners::release_port);
     let rules = Rules::of(settings);
     // Only the host's service may have loaded any.
     if rules.is_none() && std::env::var_os("STATE_DIRECTORY").is_none() {

@@ -125,7 +125,7 @@ impl Upstream {
 }
 
 async fn connect_tcp(address: SocketAddr, timeouts: &Timeouts) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
+    let stream = basic_os::direct::connect(address).await?;
     stream.set_nodelay(true)?;
     set_user_timeout(&stream, timeouts.unheard)?;
     Ok(stream)

@@ -21,6 +21,7 @@
 //!
 //! The rest:
 //! - `host`: the facts of the host, and the signals that invalidate them.
+//! - `direct`: connections to this host's own server that the rules of passthrough leave alone.
 //! - `backoff`: the delay between attempts. `pace`: the timing of periodic work, and `meter`: what each task costs.
 //! - `causes`: an error with its sources, as text.
 //! - `version`: the version of the running program.
@@ -37,6 +38,7 @@ mod boundary;
 pub mod capabilities;
 pub mod causes;
 mod credentials;
+pub mod direct;
 pub mod host;
 pub mod journal;
 pub mod lines;

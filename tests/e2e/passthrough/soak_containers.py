@@ -2,6 +2,7 @@
 
 import json
 import re
+from pathlib import Path
 
 import pytest
 
@@ -90,6 +91,9 @@ def project(directory):
 
         def install(host):
             visitors.route(host)
+            # Tailscale and wg-quick set this.
+            with host.network:
+                Path("/proc/sys/net/ipv4/conf/all/src_valid_mark").write_text("1")
             for path, text in files.items():
                 host.write(f"shop/{path}", text)
             host.write(UPDATE, '#!/bin/sh\necho "$1" >/srv/shop/app/VERSION\n', 0o755)

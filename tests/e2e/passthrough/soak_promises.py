@@ -11,7 +11,7 @@ from harness.networks import UNKNOWN_MAC
 from harness.steps.systemd import is_active, set_up, wait_writer
 from harness.support import MIB, repeating, wait
 from passthrough.fronts import NGINX, NGINX_TLS, SIMPLE_NGINX
-from passthrough.visitors import Request
+from passthrough.visitors import REFUSED, Request
 from public.internet import NAME
 from public.journey import PASSTHROUGH
 from public.sites import join, wait_settled, web_files, writer_of
@@ -241,4 +241,4 @@ def test_a_host_without_a_majority_or_an_agent_responds_at_once(site_behind):
         host.destroy()
     wait(serves_only_files)
     first.sh("systemctl stop basic-agent")
-    serves_only_files()
+    assert site.visitors.send(first, Request("/files/pictures"), timeout=3).status == REFUSED

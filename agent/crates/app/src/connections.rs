@@ -1,5 +1,6 @@
 //! Counts the forwarded connections to this node's services, and drains them.
 
+use basic_agent_cluster::tunnel::port_relay::SlowResponses;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -8,7 +9,10 @@ use crate::proxies::DRAIN_MAX;
 /// The forwarded connections to this node's services.
 /// A new connection notifies nobody, because all others wait for a drain.
 #[derive(Debug, Default)]
-pub struct Connections(watch::Sender<Counts>);
+pub struct Connections {
+    counts: watch::Sender<Counts>,
+    pub slow_responses: SlowResponses,
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
@@ -31,11 +35,11 @@ impl Connections {
     /// `None` while they are drained.
     pub fn admit(&self) -> Option<Open> {
         let mut open = None;
-        self.0.send_if_modified(|counts| {
+        self.counts.send_if_modified(|counts| {
             if counts.drains == 0 {
                 counts.open += 1;
                 open = Some(Open {
-                    counts: self.0.clone(),
+                    counts: self.counts.clone(),
                     generation: counts.generation,
                 });
             }
@@ -45,23 +49,23 @@ impl Connections {
     }
 
     pub fn count(&self) -> usize {
-        self.0.borrow().open
+        self.counts.borrow().open
     }
 
     /// Tells the present connections to end.
     pub fn begin_drain(&self) -> Drained {
-        self.0.send_modify(|counts| {
+        self.counts.send_modify(|counts| {
             counts.generation += u64::from(counts.drains == 0);
             counts.drains += 1;
         });
-        Drained(self.0.clone())
+        Drained(self.counts.clone())
     }
 
     /// Returns when a drain begins.
     pub async fn next_drain(&self) {
-        let generation = self.0.borrow().generation;
+        let generation = self.counts.borrow().generation;
         let _ = self
-            .0
+            .counts
             .subscribe()
             .wait_for(|counts| counts.generation > generation)
             .await;
@@ -70,7 +74,7 @@ impl Connections {
     /// Ends the connections, and waits for that as long as for the proxies' requests.
     pub async fn drain(&self) -> Drained {
         let drained = self.begin_drain();
-        let mut counts = self.0.subscribe();
+        let mut counts = self.counts.subscribe();
         let _ = timeout(DRAIN_MAX, counts.wait_for(|counts| counts.open == 0)).await;
         drained
     }

@@ -159,9 +159,17 @@ pub(crate) fn repeat_shared_symptom(
 
 /// For an app on every node.
 pub(crate) fn of_any_node(parts: &[Part<'_>]) -> Vec<NodeCondition> {
-    let failure =
-        |part: &Part<'_>| Some(part.condition(ConditionKind::AppFailing, &part.life.cause()?));
+    // Such a service loses only its own requests. The node's other pages must not go to nodes that may be as busy.
+    let is_slow_service = |part: &Part<'_>| {
+        let life = &part.life;
+        part.service.is_some() && life.has_been_ready() && life.trouble() == Some(Symptom::Silent)
+    };
+    let failure = |part: &Part<'_>| {
+        let cause = part.life.cause().filter(|_| !is_slow_service(part))?;
+        Some(part.condition(ConditionKind::AppFailing, &cause))
+    };
     let can_serve = |part: &Part<'_>| match part.life.phase() {
+        Phase::Failing => is_slow_service(part),
         Phase::Ready | Phase::Busy => true,
         Phase::Stopped => part.service.is_some(),
         _ => false,
@@ -349,6 +357,24 @@ mod tests {
         let mut parts = parts(LifeCycle::stopped(true), ready(now));
         parts[0].missing = Some("no unit".into());
         assert_eq!(of_writer(&parts, false, now).state, AppState::Unhealthy);
+    }
+
+    #[test]
+    fn a_slow_service_leaves_its_node_in_rotation_and_a_slow_app_does_not() {
+        let now = Instant::now();
+        let mut slow = ready(now);
+        slow.fail(
+            crate::probing::Fault::timed_out(std::time::Duration::from_secs(1)),
+            1,
+        );
+        assert_eq!(
+            of_any_node(&parts(ready(now), slow.clone())).state,
+            AppState::Healthy
+        );
+        assert_eq!(
+            of_any_node(&parts(slow, ready(now))).state,
+            AppState::Unhealthy
+        );
     }
 
     #[test]

@@ -12,6 +12,8 @@ mod listening;
 mod output;
 mod page;
 mod report;
+mod strays;
+mod supervised;
 mod units;
 
 use std::collections::VecDeque;
@@ -21,6 +23,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_cluster::instrumentation::logs;
 use basic_agent_cluster::outbound::retry::RetryPolicy;
+use basic_agent_cluster::stores::databases::SqliteFiles;
 use basic_agent_config::{
     AppUrl, JobSettings, ProcessOverrides, RunOn, ServiceLaunch, ServiceSettings, WebhookUrl,
 };
@@ -28,8 +31,9 @@ use basic_agent_types::autopilot::{ProcessState, ServiceKind};
 use basic_agent_types::condition::Condition;
 use basic_database::Primary;
 use basic_os::process::{Options, Process, User};
+use futures_util::future::join_all;
 use rustix::process::Pid;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::{UnixStream, lookup_host};
 use tokio::sync::{Mutex, RwLock, RwLockReadGuard, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -98,6 +102,8 @@ struct State {
     /// When the scheduled run that is in progress began.
     run_began: Option<SystemTime>,
     unit_run: Option<UnitRun>,
+    /// The process that a supervisor within the unit has started last, with the epoch of `life` that it has begun.
+    inner_start: Option<(u64, basic_os::host::process::Process)>,
     problem: Option<Problem>,
 }
 
@@ -223,6 +229,7 @@ impl Service {
                 is_due_here: false,
                 run_began: None,
                 unit_run: None,
+                inner_start: None,
                 problem: None,
             }),
             last_lines: watch::Sender::new(VecDeque::new()),
@@ -499,6 +506,7 @@ impl Service {
         options.stop_timeout = self.stop_timeout().await;
         options.lease = (self.context.lease.get().cloned()).filter(|_| self.is_on_writer());
         options.unit = self.launched_unit().await?;
+        self.end_strays().await;
         let words = match (&options.unit, &self.launch) {
             (_, ServiceLaunch::Container(name)) => {
                 return self.prepare_container(name, options).await;
@@ -534,8 +542,13 @@ impl Service {
 
     /// What replicates the SQLite files that it may write.
     pub(crate) fn pages(&self) -> Option<&Primary> {
-        let primary = self.context.primary.as_ref();
-        primary.filter(|primary| primary.holds_responses() && self.is_on_writer())
+        let beside_server = self
+            .context
+            .databases
+            .sqlite_files()
+            .map(SqliteFiles::pages);
+        let pages = beside_server.or(self.context.primary.as_ref());
+        pages.filter(|pages| pages.holds_responses() && self.is_on_writer())
     }
 
     async fn spawn(&self, launch: Launch, stop: &CancellationToken) -> Ending {
@@ -698,7 +711,11 @@ impl Service {
         let connecting = async {
             match (&url, url.host_port()) {
                 (AppUrl::Unix(path), _) => UnixStream::connect(path).await.is_ok(),
-                (_, Some(address)) => TcpStream::connect(address.to_string()).await.is_ok(),
+                (_, Some(address)) => {
+                    let found = lookup_host(address.to_string()).await;
+                    let attempts = found.into_iter().flatten().map(basic_os::direct::connect);
+                    join_all(attempts).await.iter().any(Result::is_ok)
+                }
                 (_, None) => false,
             }
         };

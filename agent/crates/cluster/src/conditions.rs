@@ -32,6 +32,7 @@ pub enum Observer {
     App,
     Files,
     WebServer,
+    Path,
     Code,
     Test,
     Network,

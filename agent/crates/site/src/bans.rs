@@ -29,6 +29,9 @@ pub(super) struct Report {
     /// A hash, so that they are sent only when they have changed.
     pub(super) version: String,
     pub(super) bans: Bans,
+    /// The clients that an allow list leaves out. Only the writer's counts, because its host is the one that the team looks after.
+    #[serde(default)]
+    unlisted: Bans,
 }
 
 impl PeerBans {
@@ -39,13 +42,28 @@ impl PeerBans {
         banned.any(|clients| clients.contains(mapped(client)))
             && !addresses::is_own(client.to_canonical())
     }
+
+    /// Whether another node is the writer, and has an allow list without the client.
+    pub fn is_unlisted(&self, client: IpAddr, port: u16, is_writer: impl Fn(&str) -> bool) -> bool {
+        self.0.read().iter().any(|(node, report)| {
+            let unlisted = report.unlisted.get(&port);
+            unlisted.is_some_and(|clients| clients.contains(mapped(client)))
+                && is_writer(node)
+                && !addresses::is_own(client.to_canonical())
+        })
+    }
 }
 
 impl Report {
-    pub(super) fn of(bans: Bans) -> Self {
-        let json = serde_json::to_vec(&bans).expect("ports and addresses are valid JSON");
+    pub(super) fn of(bans: Bans, unlisted: Bans) -> Self {
+        let json =
+            serde_json::to_vec(&[&bans, &unlisted]).expect("ports and addresses are valid JSON");
         let version = blake3::hash(&json).to_string();
-        Self { version, bans }
+        Self {
+            version,
+            bans,
+            unlisted,
+        }
     }
 }
 

@@ -17,6 +17,7 @@ use rustix::thread::{CapabilitySet, capabilities};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::boot_rules;
 use super::firewall::{Firewall, Listings};
 use super::rules::{self, Rules};
 use basic_os::host::units::run;
@@ -80,9 +81,9 @@ pub fn check(rules: Rules) -> io::Result<()> {
     ask(Request::Check(rules))
 }
 
-/// Removes the rules, if they have been loaded since the host booted.
+/// Removes the rules, if this host has any.
 pub fn remove() -> io::Result<()> {
-    if !file(STATE_FILE).try_exists()? {
+    if !file(STATE_FILE).try_exists()? && !boot_rules::is_installed()? {
         return Ok(());
     }
     stop_keeper();
@@ -148,7 +149,8 @@ fn perform(request: Request) -> io::Result<serde_json::Value> {
     match request {
         Request::ListFirewall => return Ok(serde_json::to_value(Listings::read()?)?),
         Request::Check(rules) => rules.check()?,
-        Request::Remove => rules::remove().and_then(|()| fs::remove_file(file(STATE_FILE)))?,
+        Request::Remove => rules::remove()
+            .and_then(|()| paths::if_present(fs::remove_file(file(STATE_FILE))).map(drop))?,
         Request::Keep(..) => unreachable!("the keeper has a unit of its own"),
     }
     Ok(serde_json::Value::Null)
@@ -186,6 +188,7 @@ fn keep_in_place(rules: &Rules, agent: Process) -> io::Result<()> {
             state.outcome = Some(
                 rules
                     .ensure(&mut listing)
+                    .and_then(|()| rules.install_for_boot())
                     .map_err(|error| error.to_string()),
             );
             report(&state)?;

@@ -11,7 +11,8 @@
 //!
 //! What the running agent does:
 //! - `ports`: forwards the ports of the app and its services, so that they work on every node.
-//! - `rules`, `helper`: the kernel's part of passthrough, and the process that has the privilege for it.
+//! - `rules`, `helper`: the kernel's part of passthrough, and the process that has the privilege for it. `boot_rules`
+//!   loads those rules before the web server starts.
 //! - `https`: certificates through ACME or from the web server's files, and the maintenance mode.
 //! - `watch`, `dns`: follow the web server's files, the firewall and the site's DNS records.
 //! - `pages`: requests some pages of the site, and compares them with another node's.
@@ -19,6 +20,7 @@
 //! The decisions of `--public` are in the crate `setup`.
 
 pub mod bans;
+mod boot_rules;
 pub mod caddy_check;
 pub mod configuration;
 mod dns;

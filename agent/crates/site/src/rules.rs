@@ -1,8 +1,11 @@
-//! The kernel's part of passthrough: one table of nftables, and for each family one routing rule and one route.
+//! The kernel's part of passthrough: one table of nftables, and for each family its routing rules and one route.
 //!
 //! `tproxy` gives a visitor's packets to the agent's listener without changing them, so the firewall still sees the site's
-//! port. Without a listener it does nothing, and the server responds itself. The agent then connects to the server from
-//! the visitor's address. The responses to that address are marked, and the route brings them back to the agent.
+//! port. Without a listener, the visitor is refused. The agent then connects to the server from the visitor's address. The
+//! responses to that address are marked, and the route brings them back to the agent.
+//!
+//! That second connection passes the host's other rules once more, on the interface `lo`, where they do not expect it. The
+//! table keeps them from dropping it as forged, from changing its source, and from exempting it from connection tracking.
 //!
 //! Everything here needs `CAP_NET_ADMIN`, and blocks.
 
@@ -11,25 +14,61 @@ use std::io;
 use std::path::Path;
 
 use basic_agent_config::Config;
+use basic_os::direct::TTL;
 use basic_os::program::Program;
 use serde::{Deserialize, Serialize};
 
-use super::firewall::locate;
+use super::boot_rules;
+use super::firewall::{OWN_TABLE as TABLE, locate};
 
 /// The agent's listener on loopback, to which the kernel diverts the visitors.
 pub const LISTENER_PORT: u16 = 9404;
-/// The agent connects from ports below this one, and the host's own clients from those above. That tells them apart.
+/// The agent connects from ports below this one, which a visitor's own connections seldom have.
 pub const SOURCE_PORTS_END: u16 = 32768;
-const TABLE: &str = "basic_agent";
 const MARK: &str = "0x9400";
+/// The mark of a response that arrives on another interface than `lo`, as a container's does.
+const ARRIVED_MARK: &str = "0x9401";
+const REFUSED_MARK: &str = "0x9402";
 const ROUTES: &str = "9400";
-/// Before the rules of a VPN or of a second interface, which would send the responses to the visitor.
-const PRIORITY: &str = "9";
+/// They come before the rules of a VPN or of a second interface, which would send the responses to the visitor. With
+/// `src_valid_mark`, the kernel looks a response's source up with its mark, as if from `lo`, and drops it if that is local.
+const ROUTING_RULES: [[&str; 8]; 3] = [
+    [
+        "priority",
+        "7",
+        "fwmark",
+        ARRIVED_MARK,
+        "lookup",
+        "main",
+        "iif",
+        "lo",
+    ],
+    [
+        "priority",
+        "8",
+        "fwmark",
+        ARRIVED_MARK,
+        "lookup",
+        ROUTES,
+        "from",
+        "all",
+    ],
+    [
+        "priority", "9", "fwmark", MARK, "lookup", ROUTES, "from", "all",
+    ],
+];
+/// systemd-networkd deletes the rules and the routes of any other protocol whenever it configures an interface.
+const KEPT: [&str; 2] = ["protocol", "kernel"];
+/// The addresses of VPNs and of private networks, which a firewall may accept on one interface alone.
+const PRIVATE_IPV4: &str = "{ 10.0.0.0/8, 100.64.0.0/10, 172.16.0.0/12, 192.168.0.0/16 }";
+const PRIVATE_IPV6: &str = "fc00::/7";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Rules {
     ipv4: BTreeSet<u16>,
     ipv6: BTreeSet<u16>,
+    /// The ports that are diverted on loopback too. The others are how the web server and the services reach the app.
+    entrances: BTreeSet<u16>,
     /// HTTP/3 on these ports would reach a standby's stopped app, or pass by a held response.
     closed_udp: BTreeSet<u16>,
 }
@@ -44,10 +83,16 @@ impl Rules {
             .copied()
             .filter(|port| !public.ipv4_only.contains(port))
             .collect();
+        let of_app = settings.app.url.host_port().map(|url| url.port());
+        let is_entrance = |port: &u16| {
+            public.web_ports.contains(port) || public.server.is_none() && Some(*port) == of_app
+        };
+        let entrances = ipv4.iter().copied().filter(is_entrance).collect();
         let closed_udp = public.web_ports.iter().copied().collect();
         (public.is_passthrough() && !settings.node.is_witness()).then_some(Self {
             ipv4,
             ipv6,
+            entrances,
             closed_udp,
         })
     }
@@ -64,22 +109,17 @@ impl Rules {
     /// Puts back what is missing. `listing` is how the table was listed when it was last loaded.
     pub(super) fn ensure(&self, listing: &mut Option<String>) -> io::Result<()> {
         for family in families() {
-            if !has_rule(family)? {
-                run(
-                    "ip",
-                    &[
-                        family, "rule", "add", "priority", PRIORITY, "fwmark", MARK, "lookup",
-                        ROUTES,
-                    ],
-                )?;
+            for rule in ROUTING_RULES {
+                let kept = [&rule[..], &KEPT].concat();
+                if !has_rule(family, &kept)? {
+                    run("ip", &[&[family, "rule", "add"], &kept[..]].concat())?;
+                }
             }
             if !has_route(family)? {
+                let route = ["local", "default", "dev", "lo", "table", ROUTES];
                 run(
                     "ip",
-                    &[
-                        family, "route", "replace", "local", "default", "dev", "lo", "table",
-                        ROUTES,
-                    ],
+                    &[&[family, "route", "replace"], &route[..], &KEPT].concat(),
                 )?;
             }
         }
@@ -92,45 +132,89 @@ impl Rules {
         Ok(())
     }
 
+    /// Has each boot load the table before the web server starts.
+    pub(super) fn install_for_boot(&self) -> io::Result<()> {
+        boot_rules::install(&path_of("nft")?, &self.script())
+    }
+
     /// One transaction, which replaces the table.
     fn script(&self) -> String {
-        let rule = |protocol: &str, ports: &BTreeSet<u16>, action: &str| {
+        let rule = |condition: &str, ports: &BTreeSet<u16>, action: &str| {
             let list = Vec::from_iter(ports.iter().map(u16::to_string)).join(", ");
             if ports.is_empty() {
                 String::new()
             } else {
-                format!("{protocol} dport {{ {list} }} {action}")
+                format!("{condition} {{ {list} }} {action}\n")
             }
         };
-        let ipv4 = rule(
-            "ip daddr != 127.0.0.0/8 tcp",
+        let mut diversions = String::new();
+        for (family, loopback, listener, ports) in [
+            ("ip", "127.0.0.0/8", "127.0.0.1", &self.ipv4),
+            ("ip6", "::1", "[::1]", &self.ipv6),
+        ] {
+            let entrances = ports & &self.entrances;
+            for (relation, ports) in [("!=", ports), ("==", &entrances)] {
+                let condition = format!("{family} daddr {relation} {loopback} tcp dport");
+                let divert = format!("tproxy {family} to {listener}:{LISTENER_PORT} accept");
+                let refuse = format!("tcp flags & (syn | ack) == syn meta mark set {REFUSED_MARK}");
+                diversions +=
+                    &(rule(&condition, ports, &divert) + &rule(&condition, ports, &refuse));
+            }
+        }
+        let udp = rule("iif != lo udp dport", &self.closed_udp, "drop");
+        // `notrack` leaves a packet alone that has been given a zone.
+        let track = "ct zone set 0";
+        let requests = rule(
+            &format!("oif lo fib saddr type != local tcp sport < {SOURCE_PORTS_END} tcp dport"),
             &self.ipv4,
-            &format!("tproxy ip to 127.0.0.1:{LISTENER_PORT}"),
+            track,
         );
-        let ipv6 = rule(
-            "ip6 daddr != ::1 tcp",
-            &self.ipv6,
-            &format!("tproxy ip6 to [::1]:{LISTENER_PORT}"),
+        let responses = rule(
+            &format!("fib daddr type != local tcp dport < {SOURCE_PORTS_END} tcp sport"),
+            &self.ipv4,
+            track,
         );
-        let udp = rule("iif != lo udp", &self.closed_udp, "drop");
+        let inner = format!("iif lo ct mark {MARK} ct direction original");
         format!(
             "table inet {TABLE}
             delete table inet {TABLE}
             table inet {TABLE} {{
+                chain hide_private_source {{
+                    type filter hook prerouting priority -500;
+                    {inner} ct original ip saddr {PRIVATE_IPV4} ip saddr set ct original ip daddr
+                    {inner} ct original ip6 saddr {PRIVATE_IPV6} ip6 saddr set ct original ip6 daddr
+                }}
                 chain visitors {{
                     type filter hook prerouting priority -150;
-                    ct mark {MARK} ct direction reply meta mark set {MARK} accept
+                    iif lo ct mark {MARK} ct direction reply meta mark set {MARK} accept
+                    ct mark {MARK} ct direction reply meta mark set {ARRIVED_MARK} accept
                     ct direction reply accept
-                    iif lo tcp sport < {SOURCE_PORTS_END} accept
+                    iif lo ip ttl {TTL} accept
+                    iif lo ip6 hoplimit {TTL} accept
                     fib daddr type != local accept
-                    {ipv4}
-                    {ipv6}
+                    {diversions}
                     {udp}
+                }}
+                chain after_firewall {{
+                    type filter hook input priority 2000000000;
+                    meta mark {REFUSED_MARK} meta l4proto tcp reject with tcp reset
+                    {inner} ct original ip saddr {PRIVATE_IPV4} ip saddr set ct original ip saddr
+                    {inner} ct original ip6 saddr {PRIVATE_IPV6} ip6 saddr set ct original ip6 saddr
+                }}
+                chain keep_tracking {{
+                    type filter hook output priority -500;
+                    {requests}
+                    {responses}
                 }}
                 chain responses {{
                     type route hook output priority -150;
                     ct state new tcp sport < {SOURCE_PORTS_END} fib saddr type != local ct mark set {MARK}
                     ct mark {MARK} ct direction reply meta mark set {MARK}
+                }}
+                chain keep_source {{
+                    type nat hook postrouting priority 50;
+                    ct mark {MARK} snat ip to ip saddr
+                    ct mark {MARK} snat ip6 to ip6 saddr
                 }}
             }}
             "
@@ -139,16 +223,17 @@ impl Rules {
 }
 
 pub fn remove() -> io::Result<()> {
+    boot_rules::remove()?;
     run(
         "nft",
         &[&format!("table inet {TABLE}; delete table inet {TABLE}")],
     )?;
     for family in families() {
-        if has_rule(family)? {
-            run(
-                "ip",
-                &[family, "rule", "delete", "fwmark", MARK, "lookup", ROUTES],
-            )?;
+        for rule in ROUTING_RULES {
+            // Upgrade from 0.2.0: its rule has another protocol, and stays beside this release's until a boot.
+            while has_rule(family, &rule)? {
+                run("ip", &[&[family, "rule", "delete"], &rule[..]].concat())?;
+            }
         }
         if has_route(family)? {
             run(
@@ -172,13 +257,9 @@ fn families() -> impl Iterator<Item = &'static str> {
     ["-4"].into_iter().chain(has_ipv6().then_some("-6"))
 }
 
-fn has_rule(family: &str) -> io::Result<bool> {
-    Ok(!run(
-        "ip",
-        &[family, "rule", "show", "fwmark", MARK, "lookup", ROUTES],
-    )?
-    .trim()
-    .is_empty())
+fn has_rule(family: &str, rule: &[&str]) -> io::Result<bool> {
+    let listed = run("ip", &[&[family, "rule", "show"], rule].concat())?;
+    Ok(!listed.trim().is_empty())
 }
 
 /// Listing a table that has never had a route is an error, so all are listed.
@@ -194,13 +275,16 @@ fn has_route(family: &str) -> io::Result<bool> {
 }
 
 pub fn program(name: &str) -> io::Result<Program> {
+    path_of(name).map(Program::new)
+}
+
+fn path_of(name: &str) -> io::Result<String> {
     let package = if name == "ip" { "iproute2" } else { "nftables" };
-    let path = locate(name).ok_or_else(|| {
+    locate(name).ok_or_else(|| {
         io::Error::other(format!(
             "the program {name} is missing; install the package {package}"
         ))
-    })?;
-    Ok(Program::new(path))
+    })
 }
 
 fn run(name: &str, arguments: &[&str]) -> io::Result<String> {

@@ -61,6 +61,8 @@ pub enum ConditionKind {
     PacketLoss,
     /// Its web server is down or hangs.
     WebServerDown,
+    /// A visitor's connection cannot reach its server, although one from its own address does.
+    PathBroken,
     /// The file system of a replicated directory takes no new files.
     FilesUnwritable,
     /// It has failed to store other nodes' files, for lack of a usable file system.
@@ -315,8 +317,10 @@ impl NodeCondition {
 
     /// Whether another node should get the visitors of an app that runs on all, whatever its health check says.
     pub fn impairs_requests(&self) -> bool {
-        self.kind == ConditionKind::PacketLoss
-            || self.kind == ConditionKind::PagesFail && self.symptom.is_some()
+        matches!(
+            self.kind,
+            ConditionKind::PacketLoss | ConditionKind::PathBroken
+        ) || self.kind == ConditionKind::PagesFail && self.symptom.is_some()
     }
 
     /// The reason as a clause about the node. The app's reasons have no subject.
@@ -371,6 +375,7 @@ impl ConditionKind {
             | (Self::Drained, Database | Site | Rows | Redis)
             | (Self::Drained | Self::PacketLoss, FurtherDatabase)
             | (Self::DiskFull | Self::PacketLoss, Database | Site | Rows)
+            | (Self::PathBroken, Site)
             | (Self::WeightZero | Self::AppUnchecked, Rows)
             | (Self::Updating | Self::Withdrawn, Site | Rows)
             | (Self::AppFailing | Self::AppFailedHere | Self::AppCannotStart, Site | Rows)

@@ -26,6 +26,8 @@ use crate::probing::{Fault, Head, Prober, may_be_cached, uncached};
 
 const STARTUP_INTERVAL: Duration = Duration::from_millis(200);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// An app whose slow responses have paused for this long is no longer working through a queue.
+const RUSH_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// How often a passing check is repeated past a web server's cache. Each repetition may add an entry to that cache.
 const UNCACHED_INTERVAL: Duration = Duration::from_secs(4);
 
@@ -158,6 +160,12 @@ impl Service {
             self.look_at_unit().await;
             self.await_container_exit().await;
         }
+        if result
+            .as_ref()
+            .is_err_and(|fault| fault.symptom == Symptom::Down)
+        {
+            self.look_for_inner_restart().await;
+        }
         let is_starting = self.update(|state| {
             if state.life.epoch() == life.epoch() && life.is_up() {
                 match result {
@@ -282,6 +290,7 @@ impl Service {
             let may_be_busy = matches!(life.phase(), Phase::Ready | Phase::Busy)
                 && self.context.is_app_on_writer();
             let limit = if may_be_busy {
+                self.outlast_rush(began).await;
                 self.stay_busy(began).await
             } else {
                 None
@@ -307,6 +316,16 @@ impl Service {
             sleep(PROGRESS_INTERVAL).await;
         }
         false
+    }
+
+    /// Waits while the forwarded connections get slow responses, for up to `busy_timeout`. The probe is then in the same queue.
+    /// Quick responses prove nothing, because a web server has those without the app.
+    async fn outlast_rush(&self, began: Instant) {
+        let slow = &self.context.forwarded.slow_responses;
+        while slow.has_one_within(RUSH_PAUSE_MAX) && began.elapsed() < self.context.busy_timeout() {
+            self.update(|state| state.life.wait());
+            sleep(PROGRESS_INTERVAL).await;
+        }
     }
 
     /// Returns once no request can explain why the probe of `began` is waiting, with the timeout if it has used that.

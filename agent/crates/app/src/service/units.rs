@@ -9,13 +9,16 @@ use basic_os::host::signals::Validity;
 use basic_os::journal;
 use basic_os::timer::Timer;
 use basic_os::unit::{Properties, Unit};
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::{Problem, Service, boot};
+use super::{Problem, Service, boot, strays};
 
 /// How often the agent checks that nobody has removed, enabled or started a unit.
 const GUARD_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a standby looks for copies that run outside their unit. No signal tells of those.
+const STRAY_INTERVAL: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Requests may be waiting while systemd restarts the unit.
 const POLL_INTERVAL_DOWN: Duration = Duration::from_millis(500);
@@ -198,12 +201,45 @@ impl Service {
         }
     }
 
+    /// Ends the copies that would keep its unit from starting.
+    pub(super) async fn end_strays(&self) {
+        let Some(unit) = self
+            .unit()
+            .filter(|_| !self.has_schedule)
+            .map(str::to_owned)
+        else {
+            return;
+        };
+        let url = self.url();
+        let address = url.host_port().filter(|_| self.is_app());
+        let port = address.map(|address| address.port());
+        let ended = spawn_blocking(move || strays::end(&unit, port)).await;
+        if let Err(error) = ended.unwrap_or_else(|error| Err(error.into())) {
+            warn!(%error, service = self.name, "cannot look for copies that run outside the unit");
+        }
+    }
+
+    /// Keeps such copies from running beside the writer's. Never returns.
+    async fn keep_ending_strays(&self) {
+        loop {
+            sleep(STRAY_INTERVAL).await;
+            if self.is_on_writer() && self.turn.try_lock().is_ok() {
+                self.end_strays().await;
+            }
+        }
+    }
+
     /// A boot, a package upgrade or an operator may start it where it must not run. Only a unit can be stopped again.
     pub(super) async fn guard(&self) {
         let is_guarded = self.unit().is_some() || self.is_app() && self.container().is_none();
         if !self.is_supervised() || !is_guarded {
             return;
         }
+        tokio::join!(self.keep_inspecting(), self.keep_ending_strays());
+    }
+
+    /// Never returns.
+    async fn keep_inspecting(&self) {
         let is_idle = || self.turn.try_lock().is_ok();
         loop {
             let (mut validity, was_idle) = (Validity::begin(GUARD_INTERVAL), is_idle());

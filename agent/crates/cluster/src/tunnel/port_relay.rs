@@ -26,6 +26,8 @@ const LINGER_MAX: Duration = Duration::from_secs(10);
 pub const QUIET: Duration = Duration::from_millis(500);
 /// ... and usually after this time, a busy one is ended before its next request is passed on.
 pub const BUSY_MAX: Duration = Duration::from_secs(2);
+/// A response after this long counts as slow. It is half of the default timeout of a probe.
+const SLOW: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -43,6 +45,24 @@ struct Progress {
     since: Instant,
     /// From this time on, no further request is passed on.
     deadline: Option<Instant>,
+}
+
+/// When a service last began a response for which its client had waited long. An app that is only busy goes on sending those.
+#[derive(Debug, Default)]
+pub struct SlowResponses(Mutex<Option<Instant>>);
+
+/// What concerns a connection to a service of this node.
+#[derive(Clone, Copy)]
+pub struct Serving<'a> {
+    /// The service's bytes wait there until the files and the commits before them are on the other nodes.
+    pub holds: Option<&'a Holds>,
+    pub slow_responses: &'a SlowResponses,
+}
+
+impl SlowResponses {
+    pub fn has_one_within(&self, time: Duration) -> bool {
+        self.0.lock().is_some_and(|last| last.elapsed() < time)
+    }
 }
 
 impl Progress {
@@ -63,7 +83,6 @@ impl Progress {
     }
 }
 
-/// With `holds`, the service's bytes wait until the files and the commits before them are on the other nodes.
 /// After an error, a response may be incomplete. `closing` returns how long a busy connection may still pass requests on.
 ///
 /// A future is compiled in the crate that polls it, unless it is boxed. Its callers are built for size, and this crate
@@ -73,16 +92,16 @@ pub fn run<'a>(
     client: &'a mut dyn Stream,
     server: &'a mut dyn Stream,
     closing: Pin<&'a mut (dyn Future<Output = Duration> + Send + 'a)>,
-    holds: Option<&'a Holds>,
+    serving: Option<Serving<'a>>,
 ) -> BoxFuture<'a, io::Result<()>> {
-    Box::pin(relay(client, server, closing, holds))
+    Box::pin(relay(client, server, closing, serving))
 }
 
 async fn relay(
     client: impl AsyncRead + AsyncWrite,
     server: impl AsyncRead + AsyncWrite,
     closing: impl Future<Output = Duration>,
-    holds: Option<&Holds>,
+    serving: Option<Serving<'_>>,
 ) -> io::Result<()> {
     let progress = Mutex::new(Progress {
         turn: Turn::Client,
@@ -93,7 +112,7 @@ async fn relay(
     let (from_server, to_server) = split(server);
     let copying = async {
         let mut requests = pin!(copy_requests(from_client, to_server, &progress));
-        let mut responses = pin!(copy_responses(from_server, to_client, &progress, holds));
+        let mut responses = pin!(copy_responses(from_server, to_client, &progress, serving));
         tokio::select! {
             outcome = &mut requests => {
                 outcome?;
@@ -157,14 +176,24 @@ async fn copy_responses(
     mut server: impl AsyncRead + Unpin,
     mut client: impl AsyncWrite + Unpin,
     progress: &Mutex<Progress>,
-    holds: Option<&Holds>,
+    serving: Option<Serving<'_>>,
 ) -> io::Result<()> {
     let mut covered = std::time::Instant::now();
     while let buffer = read_chunk::<CHUNK>(&mut server).await?
         && !buffer.is_empty()
     {
-        progress.lock().enter(Turn::Delivery);
-        if let Some(holds) = holds {
+        {
+            let mut progress = progress.lock();
+            let (turn, asked) = (progress.turn, progress.since);
+            progress.enter(Turn::Delivery);
+            if let Some(serving) = serving
+                && turn == Turn::Service
+                && progress.since - asked >= SLOW
+            {
+                *serving.slow_responses.0.lock() = Some(progress.since);
+            }
+        }
+        if let Some(holds) = serving.and_then(|serving| serving.holds) {
             let since = std::mem::replace(&mut covered, std::time::Instant::now());
             holds.hold_unread(since).await.map_err(io::Error::other)?;
         }

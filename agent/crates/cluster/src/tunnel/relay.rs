@@ -12,6 +12,7 @@
 //! number of streams and their idle time. Memory is bounded by one buffer per direction and the stream windows.
 //! Failures are reported to the requesting proxy.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
@@ -55,6 +56,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 const IDLE_TIMEOUT_STOPPING: Duration = Duration::from_millis(500);
 /// The same with passthrough, where TLS and HTTP/2 hide a request in progress. The web server ends its connections sooner.
 const IDLE_TIMEOUT_RETIRING: Duration = Duration::from_millis(5500);
+/// How long a visitor waits in the queue of a forwarded port. Another attempt would only go to the end of that queue.
+const PORT_CONNECT_MAX: Duration = Duration::from_secs(60);
 /// The timeout for a peer's HTTP/2 handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -209,9 +212,14 @@ impl Relay {
                 let reason = "no file descriptor is left".to_owned();
                 Err((StatusCode::SERVICE_UNAVAILABLE, reason))
             }
-            Ok(permit) => match connecting.await {
-                Ok(app) => Ok((app, permit)),
-                Err(reason) => Err((StatusCode::BAD_GATEWAY, reason)),
+            Ok(permit) => tokio::select! {
+                // The server must not get a connection that the peer has given up.
+                biased;
+                _ = poll_fn(|context| respond.poll_reset(context)) => return,
+                connected = connecting => match connected {
+                    Ok(app) => Ok((app, permit)),
+                    Err(reason) => Err((StatusCode::BAD_GATEWAY, reason)),
+                },
             },
             Err(_) => {
                 let reason = format!("{limit} connections to it are open");
@@ -285,7 +293,10 @@ impl Relay {
                 (Some(_), _) => Err(io::Error::other("it does not forward that port")),
             }
         };
-        let limit = self.connect_timeout;
+        let limit = match request.headers().get(PORT) {
+            Some(_) => PORT_CONNECT_MAX,
+            None => self.connect_timeout,
+        };
         async move {
             match timeout(limit, connecting).await {
                 Ok(connected) => connected.map_err(|error| error.to_string()),

@@ -63,7 +63,7 @@ impl Addresses {
         let mut attempts = FuturesUnordered::new();
         let mut failure = None;
         for address in self.0.load_full().iter() {
-            attempts.push(TcpStream::connect(*address));
+            attempts.push(basic_os::direct::connect(*address));
             match timeout(ATTEMPT_DELAY, attempts.next()).await {
                 Ok(Some(Ok(stream))) => return Ok(stream),
                 Ok(Some(Err(error))) => failure = failure.or(Some(error)),

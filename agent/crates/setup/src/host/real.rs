@@ -6,7 +6,9 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::process::Stdio;
 
+use basic_agent_app::usual_unit;
 use basic_os::atomic;
+use basic_os::host::units::STAND_INS;
 use basic_os::paths::{self, Owner};
 use rustix::fs::OFlags;
 use tracing::debug;
@@ -44,6 +46,14 @@ impl Host for RealHost<'_, '_> {
     fn unit(&mut self, name: &str) -> Result<Unit> {
         let shown = self.run(&["systemctl", "show", "--property", PROPERTIES, "--", name])?;
         let mut unit = parse_unit(&shown);
+        if unit.fragment.starts_with(STAND_INS) {
+            // The agent runs the server, and the unit behind the stand-in does not.
+            let link = Path::new("/etc/systemd/system").join(name).read_link();
+            unit.is_running = false;
+            if link.is_ok_and(|target| target == Path::new("/dev/null")) {
+                unit.enablement = Enablement::Masked;
+            }
+        }
         if let Some(script) =
             init_script::name_in(&shown).filter(|_| unit.enablement == Enablement::Other)
         {
@@ -62,6 +72,10 @@ impl Host for RealHost<'_, '_> {
             Verb::Mask => "mask",
             Verb::Unmask => "unmask",
         };
+        if matches!(verb, Verb::Unmask | Verb::Start) {
+            // An agent that was killed has left its stand-ins, which would take the units' place.
+            usual_unit::remove(|name| units.contains(&name)).map_err(about(STAND_INS.as_ref()))?;
+        }
         if verb == Verb::Start {
             // Earlier failures would count against the limit on starts. This fails for a unit that is not loaded.
             let _ = systemctl("reset-failed");

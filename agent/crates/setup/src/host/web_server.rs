@@ -1,8 +1,10 @@
 //! Reloads a web server, and checks the result. nginx and Apache report a failed reload only in their logs.
 
-use std::net::{Ipv4Addr, TcpStream};
+use std::net::Ipv4Addr;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
+
+use tokio::time::timeout;
 
 use super::Host as _;
 use super::real::RealHost;
@@ -53,8 +55,9 @@ pub(super) fn reload(
 }
 
 fn refuses_ipv4(port: u16) -> bool {
-    let connected = TcpStream::connect_timeout(&(Ipv4Addr::LOCALHOST, port).into(), POLL_INTERVAL);
-    connected.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+    let connecting = basic_os::direct::connect((Ipv4Addr::LOCALHOST, port).into());
+    let connected = crate::block_on(async { timeout(POLL_INTERVAL, connecting).await });
+    matches!(connected, Ok(Ok(Err(error))) if error.kind() == std::io::ErrorKind::ConnectionRefused)
 }
 
 fn wait(limit: Duration, is_done: impl Fn() -> bool) -> bool {

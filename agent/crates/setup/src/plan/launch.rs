@@ -89,11 +89,17 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
             next,
         ));
     }
-    let is_shared = above(&SUPERVISORS).or_else(|| above(&SESSIONS)).is_some();
+    let is_shared = above(&SESSIONS).is_some();
     let own_unit = unit_of(main).filter(|_| !is_shared && !request.has("app.command"));
     if let Some(unit) = request.unit(None).or(own_unit) {
         plan.set("app", "unit", &unit);
-        plan.found("unit", &unit, "the app runs in it");
+        let why = match above(&SUPERVISORS) {
+            Some(supervisor) => {
+                format!("it runs {supervisor}, whose programs all move with the app")
+            }
+            None => "the app runs in it".to_owned(),
+        };
+        plan.found("unit", &unit, why);
         plan.in_unit = Some(main.clone());
         share_environment(plan, &unit)?;
         // The user is set for the jobs, which would otherwise run as root.
@@ -106,7 +112,7 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
     }
     if let Some(supervisor) = above(&SUPERVISORS) {
         let what = format!("{supervisor} would restart the app on the standbys");
-        let next = "give the app a systemd unit of its own, or start it by hand; or let the agent stop all of that supervisor's programs with --app-unit UNIT";
+        let next = "let a systemd unit run that supervisor, as after `pm2 startup`, `pm2 save`, `pm2 kill` and a start of the new unit; or give the app a unit of its own";
         return Err(refuse(what, next));
     }
     if let Some(unit) = main

@@ -8,6 +8,7 @@ use std::{fmt, io};
 use basic_agent_cluster::os::addresses;
 use basic_agent_cluster::settings::observe_tls;
 use basic_agent_config::Config;
+use basic_agent_site::ports::transparent;
 use basic_balancer::Stream;
 use basic_balancer::get::Get;
 use serde::{Deserialize, Serialize};
@@ -130,13 +131,40 @@ pub(crate) fn compare(visits: &[Visit]) -> Result<()> {
             std::thread::sleep(RETRY_INTERVAL);
         }
     }
-    Ok(())
+    visits.first().map_or(Ok(()), Visit::require_foreign_path)
+}
+
+impl Visit {
+    /// Fails if the request hangs when it comes from a foreign address. Only such a one uses the marks and the routes that
+    /// visitors need. Any response will do, and so does a refusal, because the server may admit only some addresses.
+    fn require_foreign_path(&self) -> Result<()> {
+        let Some(stranger) = transparent::foreign_address(self.address.ip()) else {
+            return Ok(());
+        };
+        let connecting = transparent::visit(stranger, self.address);
+        match request_over(connecting, &self.name, self.before.certificate.is_some())? {
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(Error::Failed(format!(
+                "port {} responds to this host, but not to a visitor from another address\n  next: {}",
+                self.address.port(),
+                transparent::PATH_ADVICE
+            ))),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// The inner error is that of the connection or of its handshake.
 fn request(address: SocketAddr, name: &str, has_tls: bool) -> Result<io::Result<Response>> {
+    request_over(TcpStream::connect(address), name, has_tls)
+}
+
+fn request_over(
+    connecting: impl Future<Output = io::Result<TcpStream>>,
+    name: &str,
+    has_tls: bool,
+) -> Result<io::Result<Response>> {
     let requesting = async {
-        let stream = TcpStream::connect(address).await?;
+        let stream = connecting.await?;
         let (stream, certificate) = if has_tls {
             let (stream, certificate) = observe_tls(stream, name).await?;
             (stream, Some(blake3::hash(&certificate).to_string()))

@@ -12,13 +12,14 @@ use crate::bans::{AddressSet, Bans, parse_range};
 /// Each range costs a walk through all rules. A ban of one client makes two.
 const RANGES_MAX: usize = 10_000;
 /// These differ from host to host. A rule against forged addresses on one could cover the load balancer of another.
-const PRIVATE_NETWORKS: [&str; 8] = [
+const PRIVATE_NETWORKS: [&str; 9] = [
     "10.0.0.0/8",
     "100.64.0.0/10",
     "127.0.0.0/8",
     "169.254.0.0/16",
     "172.16.0.0/12",
     "192.168.0.0/16",
+    "::1",
     "fc00::/7",
     "fe80::/10",
 ];
@@ -26,6 +27,15 @@ const PRIVATE_NETWORKS: [&str; 8] = [
 impl Firewall {
     /// The clients that are certainly kept from each port, although a stranger may reach it.
     pub(crate) fn bans(&self, ports: impl IntoIterator<Item = u16>) -> Bans {
+        self.kept_out(ports, false)
+    }
+
+    /// The clients that are certainly kept from each port, as a stranger is. Such a port admits only listed clients.
+    pub(crate) fn unlisted(&self, ports: impl IntoIterator<Item = u16>) -> Bans {
+        self.kept_out(ports, true)
+    }
+
+    fn kept_out(&self, ports: impl IntoIterator<Item = u16>, like_stranger: bool) -> Bans {
         let private = AddressSet::from_iter(PRIVATE_NETWORKS.into_iter().flat_map(parse_range));
         let chains = self.tables.iter().flat_map(|table| table.chains.values());
         let tests = chains
@@ -34,7 +44,7 @@ impl Firewall {
         let named = tests.filter_map(Test::clients).chain([&private]);
         let named = named
             .flat_map(AddressSet::ranges)
-            .chain(parse_range("0.0.0.0/0"));
+            .chain(["0.0.0.0/0", "::/0"].into_iter().flat_map(parse_range));
         let starts = BTreeSet::from_iter(named.flat_map(|range| {
             [
                 range.start().to_bits(),
@@ -49,17 +59,19 @@ impl Firewall {
         }
         let ranges = (starts.iter().zip(starts.iter().skip(1)))
             .map(|(start, next)| Ipv6Addr::from(*start)..=Ipv6Addr::from(next - 1))
-            .filter(|range| range.start() == range.end() || !private.contains(*range.start()))
+            .filter(|range| {
+                range.start() == range.end() && !like_stranger || !private.contains(*range.start())
+            })
             .take(RANGES_MAX);
         let banned = |port| {
             ranges
                 .clone()
-                .filter(move |range| self.is_banned(*range.start(), port))
+                .filter(move |range| self.is_kept_out(*range.start(), port, like_stranger))
         };
         Bans::from_iter(ports.into_iter().map(|port| (port, banned(port).collect())))
     }
 
-    fn is_banned(&self, client: Ipv6Addr, port: u16) -> bool {
+    fn is_kept_out(&self, client: Ipv6Addr, port: u16, like_stranger: bool) -> bool {
         let is_dropped = |named| {
             let packet = Packet {
                 hook: Hook::Input,
@@ -71,7 +83,7 @@ impl Firewall {
             };
             self.outcomes(&packet).any(|outcomes| !outcomes.accepts)
         };
-        is_dropped(Some(client)) && !is_dropped(None)
+        is_dropped(Some(client)) && is_dropped(None) == like_stranger
     }
 }
 

@@ -22,6 +22,8 @@ use serde::{Deserialize, Serialize};
 
 use super::bans::AddressSet;
 
+/// The agent's table of nftables. It is no part of the host's firewall.
+pub(crate) const OWN_TABLE: &str = "basic_agent";
 /// The beginnings of the names of interfaces on which no stranger arrives, for a host without a default route.
 const INNER_INTERFACES: [&str; 9] = [
     "lo",

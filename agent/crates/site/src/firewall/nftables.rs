@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use serde_json::Value;
 
-use super::{Family, Hook, Rule, Table, Test, Verdict};
+use super::{Family, Hook, OWN_TABLE, Rule, Table, Test, Verdict};
 use crate::bans::{AddressSet, parse_range};
 
 /// The tables in which an engine accepts its own ports.
@@ -41,7 +41,7 @@ pub(super) fn parse(
         chain.hook = match (table, name, text(&listed["hook"])) {
             ("filter", "INPUT" | "DOCKER-USER", _) if has_iptables(family) => None,
             ("filter", "FORWARD", _) if family.is_some() => None,
-            _ if OF_ENGINES.contains(&table) => None,
+            _ if OF_ENGINES.contains(&table) || table == OWN_TABLE => None,
             (.., "input") => Some(Hook::Input),
             // firewalld accepts whatever an engine has translated.
             ("firewalld", ..) => None,

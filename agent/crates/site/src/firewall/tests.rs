@@ -174,3 +174,21 @@ fn the_elements_of_a_named_set_are_banned_unless_they_expire() {
     assert!(!with(json!("2001:db8::8")));
     assert!(!with(json!({"elem": {"val": "2001:db8::7", "expires": 9}})));
 }
+
+#[test]
+fn an_allow_list_leaves_out_every_other_public_client_and_no_private_one() {
+    let firewall = Firewall::with(
+        "DROP",
+        "-A INPUT -s 198.51.100.8/32 -j ACCEPT
+        -A INPUT -p tcp -m tcp --dport 80 -j ACCEPT",
+    );
+    let is_unlisted = |client: &str, port| {
+        let client = crate::bans::parse_range(client).unwrap();
+        firewall.unlisted([port])[&port].contains(*client.start())
+    };
+    assert!(is_unlisted("198.51.100.7", 443) && is_unlisted("203.0.113.1", 443));
+    for client in ["198.51.100.8", "10.0.0.9", "127.0.0.1", "::1"] {
+        assert!(!is_unlisted(client, 443), "{client}");
+    }
+    assert!(!is_unlisted("198.51.100.7", 80));
+}

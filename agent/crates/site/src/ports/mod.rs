@@ -9,15 +9,18 @@
 //! client's own address, through a `transparent` socket. [`sampling`] judges a release whose responses the proxy does not
 //! see.
 //!
-//! `stores` forwards the ports of the stores that stay on one host. `survey` finds out on which nodes a port responds.
+//! `route` chooses the node for a connection. `stores` forwards the ports of the stores that stay on one host. `survey` finds out on which nodes a port responds, and
+//! `path` whether a visitor's connection can reach this node's server.
 
 mod clients;
 mod ending;
 mod passthrough;
+mod path;
+mod route;
 pub mod sampling;
 mod stores;
 mod survey;
-mod transparent;
+pub mod transparent;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -46,7 +49,6 @@ use basic_balancer::ClientFilter;
 use basic_balancer::Stream;
 use basic_balancer::{Claim, ResourceBudget};
 use basic_membership::Cluster;
-use basic_membership::Member;
 use basic_os::listeners;
 use basic_writer::{Threads, accept_for};
 use futures_util::future::join_all;
@@ -57,19 +59,16 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep, timeout};
-use tracing::{debug, info, warn};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::{debug, info};
 
+use self::route::Route;
 use crate::bans::PeerBans;
 
 /// Returns the number of a node's open connections.
 const CONNECTIONS: &str = "ports.connections.1";
 /// The clients of all ports together. Further ones wait in the kernel's queue.
 const CONNECTIONS_MAX: u32 = PORT_CONNECTIONS_MAX as u32;
-/// A node that has lacked a majority for this long during a client's wait lets its own web server respond.
-const NO_MAJORITY_WAIT: Duration = Duration::from_millis(500);
-/// How long a client waits for a node on which the service is up. A request to the proxy waits as long.
-const WAIT_MAX: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const BIND_INTERVAL: Duration = Duration::from_secs(1);
@@ -77,8 +76,8 @@ const BIND_INTERVAL: Duration = Duration::from_secs(1);
 const BIND_GRACE: Duration = Duration::from_secs(10);
 /// How long systemd may take to close its copy of a socket.
 const RELEASE_MAX: Duration = Duration::from_secs(2);
-/// How long the connections may last once the agent stops.
-const STOP_MAX: Duration = Duration::from_secs(10);
+/// How long the connections may last once the agent stops. New visitors wait meanwhile, so a long download is cut.
+const STOP_MAX: Duration = Duration::from_secs(6);
 
 /// What the forwarding works with.
 pub struct Parts {
@@ -134,16 +133,6 @@ struct Client {
 struct Local {
     server: TcpStream,
     open: Open,
-}
-
-/// Where a client's connection leads.
-enum Route {
-    Here(Local),
-    Peer(Box<dyn Stream>),
-    /// To this host's web server, which has only its static files, because no node may run the app.
-    WithoutApp(TcpStream),
-    /// The port is closed where the site runs.
-    Nowhere,
 }
 
 impl Forwarder {
@@ -244,6 +233,7 @@ impl Forwarder {
             () = self.pass_through(&stopping) => {}
         }
         self.is_stopping.send_replace(true);
+        let deadline = tokio::time::Instant::now() + STOP_MAX;
         let served = self.parts.supervisor.context.forwarded.count();
         if self.public.server.is_some() && self.connections() + served > 0 {
             // Without a response, the connections are ended once they are silent.
@@ -252,7 +242,7 @@ impl Forwarder {
                 .call_all::<()>(passthrough::RETIRE, &(), CONNECT_TIMEOUT)
                 .await;
         }
-        let _ = timeout(STOP_MAX, self.permits.acquire_many(CONNECTIONS_MAX)).await;
+        let _ = timeout_at(deadline, self.permits.acquire_many(CONNECTIONS_MAX)).await;
     }
 
     /// The ports of this node's app and services, each with its owner in words.
@@ -334,8 +324,22 @@ impl Forwarder {
                 () = open.closing() => BUSY_MAX.saturating_sub(self.await_retirement(port).await),
             }
         };
-        let holds = self.parts.holds.as_deref();
-        port_relay::run(client, &mut server, pin!(closing), holds).await
+        let cut = async {
+            has_stopped(self.is_stopping.subscribe()).await;
+            sleep(STOP_MAX).await;
+        };
+        let closing = pin!(closing);
+        tokio::select! {
+            outcome = port_relay::run(client, &mut server, closing, Some(self.serving())) => outcome,
+            () = cut => Err(io::ErrorKind::ConnectionAborted.into()),
+        }
+    }
+
+    fn serving(&self) -> port_relay::Serving<'_> {
+        port_relay::Serving {
+            holds: self.parts.holds.as_deref(),
+            slow_responses: &self.parts.supervisor.context.forwarded.slow_responses,
+        }
     }
 
     /// It fails unless the service is up.
@@ -355,6 +359,7 @@ impl Forwarder {
         let open = supervisor.context.forwarded.admit();
         let open = open.ok_or_else(|| refusal("its service is about to stop"))?;
         let server = self.socket_for(*port, service)?;
+        basic_os::direct::exempt((&server).into(), Ipv4Addr::LOCALHOST.into())?;
         let server = server.connect(local_address(*port)).await?;
         server.set_nodelay(true)?;
         Ok(Local { server, open })
@@ -483,6 +488,12 @@ impl Forwarder {
             return Err(refusal("no setting names that port"));
         } else if self.clients.bans.excludes(from, port) {
             return Err(refusal("another host's firewall bans the client"));
+        } else if self
+            .clients
+            .bans
+            .is_unlisted(from, port, |node| self.writer().as_deref() == Some(node))
+        {
+            return Err(refusal("the writer's firewall does not admit the client"));
         } else if self.public.web_ports.contains(&port) {
             let page = self.maintenance.wait().await;
             if page.since.borrow().is_some() {
@@ -504,12 +515,11 @@ impl Forwarder {
             }
             // It ends after a response, so that the client's next request can reach a new writer.
             Route::WithoutApp(mut server) => {
-                let holds = self.parts.holds.as_deref();
                 port_relay::run(
                     &mut stream,
                     &mut server,
                     pin!(std::future::ready(BUSY_MAX)),
-                    holds,
+                    Some(self.serving()),
                 )
                 .await
             }
@@ -520,112 +530,6 @@ impl Forwarder {
             socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
         }
         outcome
-    }
-
-    async fn await_route(&self, from: IpAddr, to: SocketAddr) -> Route {
-        let port = to.port();
-        let client = Client {
-            port,
-            from,
-            to: Some(to.ip().to_canonical()),
-        };
-        let began = Instant::now();
-        let mut had_majority = began;
-        while began.elapsed() < WAIT_MAX {
-            if let Some(route) = self.connect_anywhere(client, from).await {
-                return route;
-            }
-            if !self.public.passthrough.contains(&port) || !self.lacks_majority() {
-                had_majority = Instant::now();
-            } else if had_majority.elapsed() >= NO_MAJORITY_WAIT {
-                let connecting = timeout(CONNECT_TIMEOUT, self.connect_unchecked(client)).await;
-                return connecting
-                    .ok()
-                    .and_then(Result::ok)
-                    .map_or(Route::Nowhere, Route::WithoutApp);
-            }
-            sleep(RETRY_INTERVAL).await;
-        }
-        warn!(
-            port,
-            "closing a client's connection, because its service is up on no node"
-        );
-        Route::Nowhere
-    }
-
-    /// An agent that is starting has yet to reach the others.
-    fn lacks_majority(&self) -> bool {
-        !self
-            .parts
-            .writer
-            .status()
-            .status
-            .failover
-            .waiting_for
-            .is_empty()
-            && self.began.elapsed() > BIND_GRACE
-    }
-
-    fn writer(&self) -> Option<String> {
-        match self.parts.writer.changes() {
-            Some(writer) => writer.borrow().clone(),
-            None => self.parts.writer.status().status.report.writer,
-        }
-    }
-
-    /// The writer comes first. A web server answers the challenges for its certificates there.
-    fn nodes_for(&self, port: u16) -> Vec<Member> {
-        let is_passed = self.public.passthrough.contains(&port);
-        if is_passed && !self.parts.supervisor.context.is_app_on_writer() {
-            return self.balanced(port);
-        }
-        let writer = self.writer();
-        let is_writer = |member: &Member| writer.as_deref() == Some(member.id.as_str());
-        let only_writer = is_passed
-            || self
-                .ports
-                .iter()
-                .any(|(own, service)| own.port == port && service.is_on_writer());
-        let members = self.parts.cluster.members();
-        let mut nodes = Vec::from_iter(
-            members
-                .iter()
-                .filter(|member| member.live && (!only_writer || is_writer(member)))
-                .cloned(),
-        );
-        nodes.sort_by_key(|member| (!is_writer(member), !member.is_self));
-        nodes
-    }
-
-    async fn connect_anywhere(&self, client: Client, from: IpAddr) -> Option<Route> {
-        let port = client.port;
-        for node in self.nodes_for(port) {
-            let connecting = async {
-                if node.is_self {
-                    Ok(self
-                        .connect_client(client)
-                        .await?
-                        .map_or(Route::Nowhere, Route::Here))
-                } else {
-                    self.parts
-                        .tunnels
-                        .connect(&node, port, from)
-                        .await
-                        .map(Route::Peer)
-                }
-            };
-            match timeout(CONNECT_TIMEOUT, connecting)
-                .await
-                .map_err(io::Error::from)
-                .flatten()
-            {
-                Ok(server) => return Some(server),
-                Err(error) => {
-                    debug!(%error, port, node = %node.id, "a node does not take a connection");
-                }
-            }
-        }
-        None
     }
 }
 
@@ -651,7 +555,8 @@ impl Monitored for Forwarder {
             .cause(cause)
             .next(next)
         };
-        lasting.map(finding).chain(self.store_findings()).collect()
+        let others = self.store_findings().into_iter().chain(self.path_finding());
+        lasting.map(finding).chain(others).collect()
     }
 
     fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {

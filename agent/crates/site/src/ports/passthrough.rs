@@ -12,11 +12,11 @@ use basic_agent_cluster::health::LocalHealth;
 use basic_agent_cluster::os::addresses;
 use basic_agent_config::WITNESS_LABEL;
 use basic_agent_types::autopilot::Phase;
-use basic_agent_types::candidacy::NodeCondition;
+use basic_agent_types::candidacy::{ConditionKind, NodeCondition, Symptom};
 use basic_balancer::probe::AppState;
 use basic_membership::{AnnouncedState, Member, MemberState};
 use basic_os::unit;
-use futures_util::future::{OptionFuture, join_all};
+use futures_util::future::{FutureExt as _, OptionFuture, join_all};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -31,6 +31,9 @@ pub(super) const RETIRE: &str = "ports.retire.1";
 const RETIRE_TIME: Duration = Duration::from_millis(4500);
 /// How long a ready node's server may refuse connections, as in its own restart, before the client's is closed too.
 const REFUSED_MAX: Duration = Duration::from_millis(700);
+
+/// In a rush, the nodes' checks fail within this time of each other.
+const BETTER_NODE_MIN: Duration = Duration::from_secs(4);
 
 /// A container's addresses and its published ports, as long as its main process is this one.
 pub(super) struct Located {
@@ -55,7 +58,8 @@ impl Forwarder {
             tokio::join!(
                 join_all(listening),
                 self.drain_when_unfit(),
-                self.retire_when_drained()
+                self.retire_when_drained(),
+                self.keep_checking_path()
             );
         }
         pending::<()>().await;
@@ -66,7 +70,7 @@ impl Forwarder {
         let supervisor = &self.parts.supervisor;
         let began = Instant::now();
         loop {
-            if !self.takes_visitors(&supervisor.health().borrow()) {
+            if !self.stays_here(client) && !self.takes_visitors(&supervisor.health().borrow()) {
                 return Err(refusal("its app is not serving"));
             }
             let open = supervisor
@@ -199,6 +203,16 @@ impl Forwarder {
         }
     }
 
+    /// Whether a client on loopback gets this host's server, whatever the state of the app. It may be a part of the app, for
+    /// whose start the node is waiting.
+    pub(super) fn stays_here(&self, client: Client) -> bool {
+        let supervisor = &self.parts.supervisor;
+        let is_writers = supervisor.context.is_app_on_writer()
+            || self.public.writer_ports.contains(&client.port);
+        let is_local = client.from.is_loopback() && client.to.is_some();
+        is_local && (!is_writers || *supervisor.is_placed.borrow())
+    }
+
     fn takes_visitors(&self, health: &LocalHealth) -> bool {
         self.parts.supervisor.is_started()
             && health.state != AppState::Unknown
@@ -230,7 +244,38 @@ impl Forwarder {
         while health.wait_for(is_fit).await.is_ok()
             && health.wait_for(|health| !is_fit(health)).await.is_ok()
         {
-            drop(supervisor.context.forwarded.begin_drain());
+            tokio::select! {
+                () = self.until_drain_helps() => drop(supervisor.context.forwarded.begin_drain()),
+                () = health.wait_for(is_fit).map(drop) => {}
+            }
+        }
+    }
+
+    /// An app that only responds late keeps its connections, until another node has been better for some time.
+    async fn until_drain_helps(&self) {
+        let supervisor = &self.parts.supervisor;
+        let is_only_late = || {
+            let is_late = |condition: &NodeCondition| {
+                condition.kind == ConditionKind::AppFailing
+                    && condition.symptom == Some(Symptom::Silent)
+            };
+            let takes_visitors = self.takes_visitors(&supervisor.health().borrow());
+            takes_visitors && supervisor.context.conditions.own().iter().any(is_late)
+        };
+        let mut alike_at = Instant::now();
+        while is_only_late() && alike_at.elapsed() < BETTER_NODE_MIN {
+            let members = self.parts.cluster.members();
+            let is_better =
+                |member: &Member| !member.is_self && member.live && member.metadata.app.healthy;
+            let is_working = supervisor
+                .context
+                .forwarded
+                .slow_responses
+                .has_one_within(BETTER_NODE_MIN);
+            if is_working || !members.iter().any(is_better) {
+                alike_at = Instant::now();
+            }
+            sleep(5 * RETRY_INTERVAL).await;
         }
     }
 

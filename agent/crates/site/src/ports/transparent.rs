@@ -2,9 +2,11 @@
 //! [`rules`](crate::rules).
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
 
+use basic_agent_cluster::os::addresses;
+use basic_os::direct;
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -14,6 +16,23 @@ use crate::rules::SOURCE_PORTS_END;
 /// client uses the first range. The second is for an address with very many connections, and only some gateways use it.
 const SOURCE_PORTS: [Range<u16>; 2] = [1..1024, 10_000..SOURCE_PORTS_END];
 const ATTEMPTS_PER_RANGE: usize = 24;
+/// A private address that a default route covers.
+const STRANGER: Ipv4Addr = Ipv4Addr::new(10, 255, 255, 254);
+/// What to do if connections from a foreign address get no response.
+pub const PATH_ADVICE: &str = "`sudo ip rule` must show the agent's rules before any that sends their marks elsewhere, and no rule in `sudo nft list ruleset` or `sudo iptables-save` may drop or mark the site's packets on the interface lo";
+
+/// An address that is not this host's, and to which it has a route. A private one is exempt from the host's rules about
+/// sources, so that an allow list does not look like a broken path.
+pub fn foreign_address(own: IpAddr) -> Option<IpAddr> {
+    let neighbor = match own {
+        IpAddr::V4(own) if own.is_private() => Some(Ipv4Addr::from_bits(own.to_bits() ^ 1)),
+        _ => None,
+    };
+    let candidates = [Some(STRANGER), neighbor].into_iter().flatten();
+    candidates
+        .map(IpAddr::from)
+        .find(|address| addresses::source_for(*address).is_ok_and(|source| source != *address))
+}
 
 pub(super) fn socket(address: IpAddr) -> io::Result<TcpSocket> {
     let socket = super::socket(address)?;
@@ -26,6 +45,25 @@ pub(super) fn socket(address: IpAddr) -> io::Result<TcpSocket> {
 
 /// The server takes the connection for one of `client`.
 pub(super) async fn connect(client: IpAddr, server: SocketAddr) -> io::Result<TcpStream> {
+    // Many clients share this address, and the kernel knows which of its ports are free.
+    if client.is_loopback() {
+        let socket = super::socket(client)?;
+        direct::exempt(SockRef::from(&socket), client)?;
+        return socket.connect(server).await;
+    }
+    connect_from(client, server, |socket| direct::exempt(socket, client)).await
+}
+
+/// Connects as a visitor at `client` would, so the kernel diverts the connection to the agent.
+pub async fn visit(client: IpAddr, site: SocketAddr) -> io::Result<TcpStream> {
+    connect_from(client, site, |_| Ok(())).await
+}
+
+async fn connect_from(
+    client: IpAddr,
+    server: SocketAddr,
+    prepare: impl Fn(SockRef<'_>) -> io::Result<()>,
+) -> io::Result<TcpStream> {
     for attempt in 0..SOURCE_PORTS.len() * ATTEMPTS_PER_RANGE {
         let port = rand::random_range(SOURCE_PORTS[attempt / ATTEMPTS_PER_RANGE].clone());
         // A socket whose two ends are equal would connect to itself.
@@ -34,6 +72,7 @@ pub(super) async fn connect(client: IpAddr, server: SocketAddr) -> io::Result<Tc
         }
         let connecting = async {
             let socket = socket(client)?;
+            prepare(SockRef::from(&socket))?;
             socket.bind((client, port).into())?;
             socket.connect(server).await
         };

@@ -11,7 +11,6 @@ use basic_agent_types::finding::{Finding, Kind};
 use basic_os::unit;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
@@ -130,7 +129,7 @@ impl Keeper {
     /// and add a line to the access log.
     async fn probe(&self) -> Reaction {
         let probing = async {
-            let mut stream = TcpStream::connect(self.address).await?;
+            let mut stream = basic_os::direct::connect(self.address).await?;
             stream.shutdown().await?;
             stream.read(&mut [0]).await
         };

@@ -238,7 +238,9 @@ impl SiteWatch {
         self.network.lock().validity = Some(validity);
         let ports = settings.public_ports();
         let reading = spawn_blocking(move || {
-            helper::firewall().map(|firewall| (Report::of(firewall.bans(ports)), firewall))
+            let firewall = helper::firewall()?;
+            let report = Report::of(firewall.bans(ports.clone()), firewall.unlisted(ports));
+            Ok((report, firewall))
         });
         let (report, firewall) = match reading.await.map_err(std::io::Error::from).flatten() {
             Ok(read) => read,
@@ -265,7 +267,7 @@ impl SiteWatch {
             network.firewall = Some(firewall);
             network.bans.replace(report)
         };
-        if before.map_or(has_bans, |before| before.version != version) {
+        if before.is_none_or(|before| before.version != version) {
             // A node that misses the call asks by itself a little later.
             self.parts
                 .rpc

@@ -1,0 +1,105 @@
+"""The site works beside a host's other rules, and no visitor gets around the agent."""
+
+from pathlib import Path
+
+from harness.steps.systemd import wait_writer
+from harness.support import parallel, wait
+from passthrough.fronts import SIMPLE_NGINX
+from passthrough.twins import findings, kernel_rules
+from passthrough.visitors import OFFICE, REFUSED, STRANGER, STRANGER_V6, Request, ipv6_of
+from public.internet import NAME
+from public.sites import wait_settled
+
+VPN, VPN_V6 = "100.64.0.7", "fd7a:115c:a1e0::7"
+# eth0 stands for the VPN's interface. The rules are those of Tailscale, of wg-quick, of a WireGuard
+# installer's source NAT, and of a guide that turns connection tracking off for the site.
+NEIGHBORS = """nft -f - <<'RULES'
+table inet neighbors {
+    chain input { type filter hook input priority 0
+        iifname != eth0 ip saddr 100.64.0.0/10 drop
+        iifname != eth0 ip6 saddr fd7a:115c:a1e0::/48 drop
+    }
+    chain raw { type filter hook prerouting priority raw
+        iifname != eth0 ip saddr 100.64.0.0/10 fib saddr type != local drop
+        tcp dport 443 notrack
+    }
+    chain raw_output { type filter hook output priority raw
+        tcp dport 443 notrack; tcp sport 443 notrack
+    }
+    chain nat { type nat hook postrouting priority srcnat; tcp dport { 80, 443 } masquerade; }
+}
+RULES"""
+SETTINGS = {"conf/all/src_valid_mark": "1", "ip_local_port_range": "1024 65000"}
+# It sends the responses to the agent's connections into the void.
+FOREIGN_RULE = "priority 1 fwmark 0x9400 blackhole"
+LOCAL = f"curl -ksS --max-time 20 --resolve {NAME}:443:{{}} https://{NAME}/headers"
+
+
+def add_neighbors(site, host):
+    gateway = site.visitors.network.address
+    host.network.ip(f"route add {VPN} via {gateway}", f"route add {VPN_V6} via {ipv6_of(gateway)}")
+    with host.network:
+        for name, value in SETTINGS.items():
+            Path("/proc/sys/net/ipv4", name).write_text(value)
+    host.sh(NEIGHBORS)
+
+
+def send(site, host, source=STRANGER):
+    return site.visitors.send(host, Request("/headers", source=source), timeout=5)
+
+
+def test_visitors_get_through_beside_a_vpn_and_never_around_the_agent(site_behind):
+    site = site_behind(SIMPLE_NGINX, 2)
+    first, second = site.hosts
+    site.visitors.network.ip(f"address add {VPN} dev lo", f"address add {VPN_V6} dev lo nodad")
+    parallel(lambda host: add_neighbors(site, host), [*site.hosts, site.twin])
+
+    # A set-up that would shut the visitors out undoes itself.
+    plain_rules = kernel_rules(first)
+    first.sh(f"ip rule add {FOREIGN_RULE}")
+    assert "not to a visitor from another address" in first.sh(site.init_command(), code=1)
+    first.sh(f"ip rule delete {FOREIGN_RULE}")
+    assert kernel_rules(first) == plain_rules
+
+    site.form_cluster()
+    site.assert_same_responses()
+    site.assert_same_ports()
+    for host in site.hosts:
+        for source in VPN, VPN_V6:
+            assert source in send(site, host, source).text
+            assert send(site, host, source) == send(site, site.twin, source)
+        for address in "127.0.0.1", "[::1]":
+            assert host.sh(LOCAL.format(address)) == site.twin.sh(LOCAL.format(address))
+        # Most of these come from ports that used to be the agent's.
+        for _ in range(20):
+            assert host.address in host.sh(LOCAL.format(host.address))
+        assert host.sh("ip rule show protocol kernel").count("lookup 9400") == 2
+
+    # An allow list on the writer holds at the standby.
+    hook = "type filter hook input priority 0"
+    chain = f"{hook}; iif lo accept; ip saddr {OFFICE} accept; tcp dport 443 reject"
+    site.assert_ban_holds(
+        f"nft 'table inet office {{ chain input {{ {chain}; }}; }}'",
+        "nft delete table inet office",
+    )
+
+    # A writer that visitors cannot reach gives its role up, and says why.
+    first.sh(f"ip rule add {FOREIGN_RULE}")
+    wait(lambda: wait_writer(site.hosts, "shop") == second)
+    assert "does not reach its server" in findings(first, "passthrough-inactive")[0]["cause"]
+    second.sh(f"ip rule add {FOREIGN_RULE}")
+    wait(lambda: "OUTAGE" in second.sh("basic-agent status", None))
+    for host in site.hosts:
+        host.sh(f"ip rule delete {FOREIGN_RULE}")
+    wait_settled(site.hosts)
+
+    # Without its agent, a host refuses visitors, also after a boot has cleared the kernel's rules.
+    [standby] = set(site.hosts) - {wait_writer(site.hosts, "shop")}
+    standby.sh("systemctl stop basic-agent")
+    boot = "nft flush ruleset; systemctl daemon-reload; systemctl start basic-agent-ports"
+    for command in "true", boot:
+        standby.sh(command)
+        for source in STRANGER, STRANGER_V6:
+            assert send(site, standby, source).status == REFUSED
+        standby.sh(LOCAL.format("127.0.0.1"), code=7)
+    assert "basic-agent-ports" in standby.sh("systemctl show -P Wants multi-user.target")
