@@ -30,7 +30,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(600);
 const TROUBLE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a decision waits for the page, unless `[app] probe_timeout` is longer.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(2);
-/// A page that takes this long, while the health check does not pass either, is no page for a visitor.
+/// A response that takes this long, while the health check does not pass either, is no page for a visitor.
 const OUTAGE_MIN: Duration = Duration::from_secs(3);
 /// Visitors are held during a start, which is an outage only if it takes this long.
 const START_OUTAGE_MIN: Duration = Duration::from_secs(15);
@@ -49,6 +49,8 @@ pub(super) struct FrontPage {
 #[derive(Clone, Debug, Default)]
 struct Visits {
     pending_since: Option<Instant>,
+    /// When the pending visit sent its latest request. It may follow redirects, and pass a cache.
+    requested: Option<Instant>,
     /// The last outcome, and when it arrived.
     last: Option<(Outcome, Instant)>,
     /// The failures in a row.
@@ -72,6 +74,7 @@ struct Request {
     probe: ProbeConfig,
     host: String,
     key: String,
+    visits: watch::Sender<Visits>,
 }
 
 impl Service {
@@ -136,7 +139,7 @@ impl Service {
         let visits = self.page.visits.borrow().clone();
         let is_silent = self.page.is_needed.load(Relaxed)
             && visits
-                .pending_since
+                .requested
                 .is_some_and(|since| since.elapsed() >= OUTAGE_MIN);
         let reason = match (life.phase(), visits.last.map(|(outcome, _)| outcome)) {
             (Phase::Stopped, _) => return None,
@@ -253,6 +256,7 @@ impl Service {
                     .filter(|_| visits.failures == 0)
                     .map(|since| since.elapsed());
                 visits.cost = visits.cost.into_iter().chain(took).min();
+                visits.requested = None;
                 visits.last = Some((outcome, Instant::now()));
             });
         }
@@ -273,7 +277,13 @@ impl Service {
         let host = named.map_or_else(|| probe.target.host(), str::to_owned);
         let key =
             blake3::hash(format!("{} {host}", config.app.url).as_bytes()).to_hex()[..16].to_owned();
-        Some(Request { probe, host, key })
+        let visits = self.page.visits.clone();
+        Some(Request {
+            probe,
+            host,
+            key,
+            visits,
+        })
     }
 
     async fn visit(
@@ -375,6 +385,8 @@ impl Request {
     }
 
     async fn get(&self, probe: &ProbeConfig, prober: &mut Prober) -> Result<Head, Fault> {
+        self.visits
+            .send_modify(|visits| visits.requested = Some(Instant::now()));
         match prober.request(probe).await? {
             Some(head) if head.status().is_server_error() => Err(Fault::rejected(&head)),
             Some(head) => Ok(head),
