@@ -22,8 +22,7 @@ const STATE: &str = "/run/basic-agent-servers";
 const JOURNAL: &str = "/run/systemd/journal/socket";
 /// The team's drop-ins apply to the stand-in too. This one comes after them, and resets what they could make it run.
 const DROP_IN: &str = "zzzz-basic-agent.conf";
-const RESET: [&str; 14] = [
-    "BusName",
+const RESET: [&str; 13] = [
     "EnvironmentFile",
     "ExecCondition",
     "ExecReload",
@@ -75,9 +74,9 @@ impl UsualUnit {
         let text = self.drop_in();
         if if_present(fs::read_to_string(&drop_in))?.as_ref() != Some(&text) {
             paths::create_dir_all(basic_os::atomic::directory_of(&drop_in), 0o755)?;
-            paths::write(&drop_in, text, 0o644)?;
+            units::write_file(&drop_in, &text)?;
             let header = "# Written by basic-agent, which runs this server.\n[Unit]\n";
-            paths::write(Path::new(STAND_INS).join(&self.name), header, 0o644)?;
+            units::write_file(&Path::new(STAND_INS).join(&self.name), header)?;
             for alias in &self.aliases {
                 let link = Path::new(STAND_INS).join(alias);
                 if_present(fs::remove_file(&link))?;

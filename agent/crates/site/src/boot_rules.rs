@@ -38,7 +38,7 @@ ExecStart={nft} --file {DIRECTORY}/{SCRIPT}
     paths::create_dir_all(directory_of(&link), 0o755)?;
     for (name, text) in [(SCRIPT, script), (UNIT, &unit)] {
         if if_present(fs::read_to_string(file(name)))?.as_deref() != Some(text) {
-            basic_os::atomic::replace(&file(name), text.as_bytes())?;
+            basic_os::host::units::write_file(&file(name), text)?;
         }
     }
     if !link.is_symlink() {

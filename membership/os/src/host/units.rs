@@ -193,3 +193,9 @@ pub fn run(words: &[&str]) -> Result<String, CommandError> {
         }),
     }
 }
+
+/// Replaces a unit's file, or one that it reads. All may read it whatever the umask, because systemd complains otherwise.
+pub fn write_file(path: &Path, text: &str) -> std::io::Result<()> {
+    crate::atomic::replace(path, text.as_bytes())?;
+    std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o644))
+}

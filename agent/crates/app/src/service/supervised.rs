@@ -1,8 +1,8 @@
 //! Notices when a supervisor within the app's unit, such as pm2, restarts the app.
 //!
-//! systemd sees nothing of that, because the unit's main process stays. The signs are an app that is down, and a new process that does not
-//! listen yet. The app
-//! then gets the time for a start, in which it may migrate its data. A failover would put the old code on that data.
+//! systemd sees nothing of that, because the unit's main process stays. The signs are an app that is down, and a new process
+//! that does not listen yet. The app then gets the time for a start, in which it may migrate its data. A failover would put
+//! the old code on that data.
 
 use std::time::{Duration, Instant, SystemTime};
 
