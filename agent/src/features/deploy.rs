@@ -5,25 +5,18 @@ use std::sync::Arc;
 use basic_agent_api::Features;
 use basic_agent_app::error_rate::ErrorRate;
 use basic_agent_cluster::tasks::Tasks;
-use basic_agent_mirror::node::Mirror;
-use basic_agent_release::fingerprint::{self, Fingerprints};
 use basic_agent_release::proof::Proofs;
-use basic_agent_site::watch::SiteWatch;
 
 use super::Context;
 
 pub(super) fn start(
     context: &Context<'_>,
-    (site, proofs): (Arc<SiteWatch>, Arc<Proofs>),
-    mirror: Option<Arc<Mirror>>,
+    proofs: Arc<Proofs>,
     tasks: &mut Tasks,
     features: &mut Features,
 ) {
     let Context {
-        core,
-        deployments,
-        roles,
-        ..
+        core, deployments, ..
     } = *context;
     features
         .routes
@@ -37,23 +30,14 @@ pub(super) fn start(
         context.rollouts.clone().follow_settings(),
     );
     features.monitored.push(deployments.clone());
-    let fingerprints = Fingerprints::new(fingerprint::Parts {
-        settings: context.reloader.loaded(),
-        cluster: core.cluster.clone(),
-        rpc: core.rpc.clone(),
-        writer: roles.writer.clone(),
-        deployments: deployments.clone(),
-        site,
-        conditions: core.conditions.clone(),
-        files: context.files.clone(),
-        mirror,
-    });
     tasks.spawn(
         "result of the last test",
         proofs.report_failure(core.conditions.clone()),
     );
-    tasks.spawn("fingerprints", fingerprints.clone().run());
-    features.monitored.push(fingerprints);
+    tasks.spawn(
+        "changes by hand",
+        deployments.clone().watch_changes_by_hand(),
+    );
     let (rate, counting) = ErrorRate::new(
         core.cluster.identity().id.as_str(),
         context.balancer.clone(),

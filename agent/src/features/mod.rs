@@ -95,9 +95,8 @@ pub(crate) async fn start(
     let hosts = mirror::start(context, tasks, &mut features);
     let backups = autopilot::start(context, hosts.clone(), tasks, &mut features);
     let inspections = inspection::start(context, hosts.as_ref(), tasks, &mut features);
-    let mirror = hosts.as_ref().map(|hosts| hosts.mirror.clone());
-    let public = public::start(context, &inspections, hosts, tasks, &mut features).await;
-    deploy::start(context, public, mirror, tasks, &mut features);
+    let proofs = public::start(context, &inspections, hosts, tasks, &mut features).await;
+    deploy::start(context, proofs, tasks, &mut features);
     directories::start(context, tasks, &mut features)?;
     restores::start(context, tasks, &mut features)?;
     setup::start(context, tasks, &mut features)?;

@@ -21,7 +21,7 @@ pub(super) async fn start(
     hosts: Option<basic_agent_mirror::Hosts>,
     tasks: &mut Tasks,
     features: &mut Features,
-) -> (Arc<SiteWatch>, Arc<Proofs>) {
+) -> Arc<Proofs> {
     let core = context.core;
     let site = SiteWatch::new(site::Parts {
         conditions: core.conditions.clone(),
@@ -65,13 +65,13 @@ pub(super) async fn start(
     features.monitored.push(proofs.clone());
     features.monitored.push(context.forwarder.clone());
     let routes = basic_agent_api::public::routes(
-        site.clone(),
+        site,
         context.forwarder.clone(),
         proofs.clone(),
         context.audit.clone(),
     );
     features.routes.push(routes);
-    (site, proofs)
+    proofs
 }
 
 /// Prepares one of the web server's certificates for the maintenance page and the reports.

@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::data::history::Log;
+use crate::data::uninstalled;
 use crate::engine::{self, Contents};
 use crate::relay::peers::Purpose;
 use crate::state::access::Route;
@@ -154,6 +155,7 @@ pub async fn uninstall(config: Config) -> Result<Outcome> {
     if engine.is_in_use() {
         return Err(engine::in_use(engine.directory()).next("stop the agent and the server first"));
     }
+    uninstalled::note(&config)?;
     engine.directory().set_member(None)?;
     engine.uninstall()?;
     if let Some(path) = &config.socket {

@@ -182,8 +182,8 @@ def test_the_upgraded_command_rolls_back_an_agent_that_was_not_restarted(directo
 
 
 @pytest.mark.engines("postgres", "sqlite")
-def test_a_mixed_cluster_deploys_and_compares_its_code(directory, engine):
-    """Fingerprints and the steps of a deployment are never stored, so no fixture has them."""
+def test_a_mixed_cluster_deploys(directory, engine):
+    """The steps of a deployment are never stored, so no fixture has them."""
     with hosts_of(directory, engine, primary_store(engine)) as hosts:
         old, new, _ = hosts
         old.binary = release()
@@ -194,16 +194,6 @@ def test_a_mixed_cluster_deploys_and_compares_its_code(directory, engine):
                 shop.wait_version(version)
         assert shop.failures == []
         assert set(shop.orders) <= set(shop.rows("orders"))
-
-        for writer, stale in (old, new), (new, old):
-            hosts.hand_over(writer)
-            code = stale.directory / "shop/release.py"
-            deployed = code.read_text()
-            code.write_text(f"{deployed}# changed by hand\n")
-            for host in writer, stale:
-                differ = f"on {stale.name} differ"
-                wait(lambda host=host, differ=differ: differ in host.get("/v1/status").text)
-            code.write_text(deployed)
 
 
 @pytest.mark.engines("postgres", "mariadb")

@@ -108,7 +108,9 @@ class RecordedNode:
             for route, response in self.site.recorded["api"].items():
                 assert not shape(route, response) - shape(route, self.get(route).json())
             metrics = self.get("/metrics").text
-            assert not [each for each in self.site.recorded["metrics"] if each not in metrics]
+            missing = {each for each in self.site.recorded["metrics"] if each not in metrics}
+            # The mirror exports this one, and only a service has that. The changelog says so.
+            assert missing <= {"basic_agent_app_code_differs gauge"}
 
         wait(compare)
 

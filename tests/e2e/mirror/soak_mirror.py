@@ -252,6 +252,12 @@ def test_an_app_on_all_nodes_gets_changes_in_turn_and_only_by_command(hosts):
         return [get(host, ":8080/").split()[0] for host in cluster]
 
     with repeating(lambda: get(second, ":9402/"), lambda: get(third, ":9402/")):
+        run = "systemctl show -P InvocationID shop"
+        before = second.sh(run)
+        first.sh("useradd -m ann; echo note >/home/ann/note")
+        wait(second.sh, "runuser -u ann -- cat /home/ann/note")
+        assert second.sh(run) == before
+
         first.sh(f"echo v2 >/srv/shop/current/VERSION; basic-agent restart {first.name}")
         wait(lambda: findings(first, "mirror-diverged").count("lacks changes of the writer") == 2)
         assert second.sh("cat /srv/shop/current/VERSION") == "v1"

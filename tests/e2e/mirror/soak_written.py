@@ -39,6 +39,13 @@ ExecStart=/usr/local/bin/supervisord
 [Install]
 WantedBy=multi-user.target
 """
+USERS_UNIT = """[Service]
+WorkingDirectory=%h/shop
+ExecStart=/usr/bin/python3 shop.py
+Restart=always
+[Install]
+WantedBy=default.target
+"""
 
 
 @pytest.mark.parametrize("way", ["scheduled", "continuous", "standby-site"])
@@ -215,11 +222,60 @@ def test_a_stray_daemon_of_the_apps_supervisor_does_not_block_a_handover(hosts):
     wait(first.sh, "! pgrep -u shop")
 
 
+def test_an_app_under_a_users_own_systemd_moves_and_stays_off_a_standby(hosts):
+    first, second = both = hosts(2)
+    second.sh("useradd -m operator1")
+    # These hosts have no logind, which would set this variable and start the unit.
+    variable = "[Service]\nEnvironment=XDG_RUNTIME_DIR=/run/user/%i\n"
+    first.write("/run/systemd/system/user@.service.d/test.conf", variable)
+    first.write("/home/shop/shop/shop.py", scribe.APP)
+    first.write("/home/shop/.config/systemd/user/shop.service", USERS_UNIT)
+    as_user = "runuser -u shop -- env XDG_RUNTIME_DIR=/run/user/$(id -u shop) systemctl --user"
+    first.sh("""useradd shop; chown -R shop: /home/shop
+        systemctl daemon-reload; systemctl start user@$(id -u shop)""")
+    wait(first.sh, f"{as_user} enable --now shop")
+    wait(first.sh, "curl -fsS http://127.0.0.1:8080/")
+    scribe.cluster(both)
+    assert first.sh("id -u shop") != second.sh("id -u shop")
+    wait(scribe.store, first, "/home/shop/notes/note.txt", "kept")
+    wait_settled(both)
+
+    first.sh(f"basic-agent handover {second.name}")
+    wait(second.sh, f"{as_user} is-active shop")
+    wait(scribe.store, first, "/home/shop/notes/other.txt", "new")
+    assert second.sh("cat /home/shop/notes/note.txt") == "kept"
+    # A boot and a login start this unit.
+    first.sh("systemctl start user@$(id -u shop); ! pgrep -u shop")
+    wait_settled(both)
+
+    for host in first, second:
+        host.sh("basic-agent uninstall --yes")
+    wait(second.sh, "curl -fsS http://127.0.0.1:8080/")
+    first.sh("systemctl start user@$(id -u shop); ! pgrep -u shop")
+
+
+def test_a_cron_command_of_a_sqlite_files_owner_does_not_outlast_the_writer(hosts):
+    first, second = both = hosts(2)
+    scribe.install(first)
+    report_line = f"* * * * * shop test -e {DATABASE} && flock -n /tmp/report sleep 600\n"
+    first.write("/etc/cron.d/shop", report_line)
+    first.sh("systemctl start cron")
+    scribe.cluster(both)
+    assert "[jobs" not in first.sh("cat /etc/basic-agent/basic-agent.toml")
+    first.sh("install -d -o shop /var/www/book/data")
+    scribe.store(first, DATABASE, "first")
+    wait(lambda: "/var/www/book/data" in scribe.adopted(first))
+    wait(scribe.store, first, DATABASE, "second")
+    wait(first.sh, "pgrep -u shop -x sleep")
+    assert DATABASE in first.sh(f"basic-agent handover {second.name} 2>&1", code=1)
+    first.sh("pgrep -u shop -x sleep; systemctl stop basic-agent; ! pgrep -u shop -x sleep")
+    wait(scribe.store, second, DATABASE, "third")
+
+
 def test_sqlite_beside_a_server_is_replicated_again_after_a_second_set_up(hosts):
     first, second = both = hosts(2)
     scribe.install(first)
     flags = POSTGRES.install(first)
-    first.sh(f"psql -X {POSTGRES.url} -c 'create table orders (id int)'")
     scribe.cluster(both, flags)
     scribe.create_database(first, DATABASE, 1)
     for host in second, first:

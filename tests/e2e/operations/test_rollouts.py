@@ -191,20 +191,11 @@ def test_a_reload_restarts_only_the_services_that_it_changes(site):
     assert (node.directory / "migrated").exists()
 
 
-def test_a_gray_file_is_no_drift(site):
+def test_a_gray_release_is_aborted_without_a_failed_request(site):
     site.start(nodes=2)
     first, second = nodes = site[:2]
     publish(first, "gray", "--nodes", second.name)
     wait_serving(site, [second], "v0 gray")
-    # The comparison that finds this later difference has seen the shared file too.
-    (second.directory / "code/release.py").write_text("VERSION = 'edited'\n")
-
-    def drift():
-        return json.dumps([each for each in first.findings() if each["kind"] == "app-code-differs"])
-
-    wait(lambda: "release.py" in drift())
-    assert ".env" not in drift()
-    (second.directory / "code/release.py").write_text("VERSION = 'v0'\n")
     with no_request_fails(nodes):
         first.cli("config release --abort", FILE)
         wait_serving(site, nodes, "v0 first")

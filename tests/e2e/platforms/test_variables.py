@@ -80,7 +80,8 @@ def test_commands_and_jobs_get_the_variables_of_systemd_and_cron(boot, system, s
     by_cron = variables(machine, "cat /srv/shop/cron")
     assert len(generated(by_systemd)) > 60 and len(by_cron) > 100
 
-    set_up(machine, init(machine, SHOP))
+    # With the mirror, the lines stay in the crontab.
+    set_up(machine, init(machine, SHOP, "--set app.mirror=false"))
     assert generated(variables(machine, "basic-agent exec -- env -0")) == generated(by_systemd)
     wait(machine.sh, "basic-agent jobs run shop")
     wait(machine.sh, "test -e /srv/shop/job")

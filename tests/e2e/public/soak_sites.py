@@ -269,16 +269,16 @@ def test_the_test_notices_a_service_that_waits_for_its_restart(boot, directory):
         assert "mailer" in first.sh("basic-agent handover --test", code=1)
 
 
-def test_the_settings_of_php_are_compared(boot, directory):
+def test_the_settings_of_php_are_copied(boot, directory):
     site = Apache()
     with live_site(boot, directory, site, 2) as (internet, machines):
-        first, _ = machines
+        first, second = machines
         form_cluster(site, internet, machines)
         first.sh("echo upload_max_filesize = 32M | tee -a /etc/php/*/apache2/php.ini")
-        assert "php.ini" in wait(finding, first, "app-code-differs")["fact"]
+        wait(second.sh, "grep 'upload_max_filesize = 32M' /etc/php/*/apache2/php.ini")
 
 
-def test_code_that_a_replicated_directory_leaves_out_is_compared(boot, directory):
+def test_code_that_a_replicated_directory_leaves_out_is_copied(boot, directory):
     site = Apache()
     with live_site(boot, directory, site, 2) as (internet, machines):
         first, second = machines
@@ -286,6 +286,5 @@ def test_code_that_a_replicated_directory_leaves_out_is_compared(boot, directory
         first.sh("install -d -o www-data /srv/config && echo '<?php' > /srv/config/connect.php")
         added = "--add app.directories=/srv/config --add app.ignore=/connect.php"
         first.sh(f"basic-agent configure {added}")
-        assert "/srv/config/connect.php" in wait(finding, first, "app-code-differs")["fact"]
-        second.sh("echo '<?php' > /srv/config/connect.php")
-        wait(lambda: "app-code-differs" not in first.sh("basic-agent status || true"))
+        first.sh("echo '// changed' >> /srv/config/connect.php")
+        wait(second.sh, "grep changed /srv/config/connect.php")

@@ -71,7 +71,7 @@ def machines(boot):
     wait_well(machines)
     for machine in reversed(machines):
         add_services(machine)
-        wait_well(machines, expected=["settings-differ", "app-code-differs"])
+        wait_well(machines, expected=["settings-differ"])
     wait_well(machines)
     return machines
 
@@ -153,16 +153,13 @@ esac
 """
 
 
-def test_a_deployment_watches_the_worker_and_a_drop_in_is_compared(machines):
+def test_a_deployment_watches_the_worker(machines):
     def change_worker(machine):
         machine.write("/usr/local/bin/worker", WORKER)
         start = "ExecStart=sh /usr/local/bin/worker"
         drop_in(machine, "worker", "ExecStart=", start, "Restart=always", "RestartSec=3")
 
     odd = next(it for it in machines if not is_active(it, "worker"))
-    change_worker(odd)
-    assert "worker.service" in wait(lambda: findings(odd)["app-code-differs"])["fact"]
-
     update = ["sh", "-c", 'echo "$0" >/srv/shop/version.py']
     for machine in machines:
         change_worker(machine)

@@ -45,6 +45,9 @@ pub trait CodeReplica: std::fmt::Debug + Send + Sync {
 
     /// Sends the last changes to the standbys.
     async fn flush_before_stop(self: Arc<Self>);
+
+    /// Stops those commands of cron and of timers that must not outlast the app.
+    async fn stop_commands(self: Arc<Self>);
 }
 
 /// What runs only on the writer.
@@ -345,6 +348,9 @@ impl Placement {
                     () = over.cancelled() => {}
                 }
                 over.cancel();
+                if let Some(code) = self.code.get() {
+                    code.clone().stop_commands().await;
+                }
             };
             let running = async {
                 let mut is_migrating = self.supervisor.context.is_migrating.subscribe();

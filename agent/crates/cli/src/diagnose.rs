@@ -83,10 +83,6 @@ impl Operator for Output {
         Self::confirms(self)
     }
 
-    fn ask(&mut self, question: &str) -> String {
-        Self::ask(self, question)
-    }
-
     fn examine(&mut self, config: Config) -> Result<bool, Error> {
         let mut report = block_on(doctor::examine_setup(config))?;
         report.checks.retain(|check| check.verdict != Verdict::Ok);

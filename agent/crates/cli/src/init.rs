@@ -46,8 +46,8 @@ pub(super) struct SetupArgs {
     #[arg(long, requires_all = ["detect", "service"], value_name = "MODE", value_parser = Passthrough::parse)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "passthrough")]
     public: Option<Passthrough>,
-    /// With --detect and --service, keep the other hosts' files, packages and accounts equal to the writer's. The app then runs only
-    /// on the writer, unless --run-on says otherwise. `join` follows the cluster.
+    /// With --detect and --service, run the app only on the writer, unless --run-on says otherwise. The mirror, which keeps the
+    /// other hosts' files, packages and accounts equal to the writer's, is on with --service anyway.
     #[arg(long, requires_all = ["detect", "service"])]
     mirror: bool,
     /// With --detect or --recover, do not ask.
@@ -264,6 +264,14 @@ impl Init {
             flags.extend(basic_agent_setup::id::for_first(&flags, self.setup.service));
         } else if !self.recovery.is_given() {
             flags = node::require_database_choice(flags)?;
+            if self.setup.service
+                && NewNode::plan(file.clone(), flags.clone())?
+                    .settings
+                    .lacks_mirror()
+            {
+                flags.push(node::flag(basic_agent_config::SET, "app.mirror=true"));
+                output.remark("note: the mirror will give each new host this one's files, packages and logins. To keep the hosts equal yourself, give --set app.mirror=false");
+            }
         }
         if recovery.is_none() {
             recovery = block_on(self.recovery.open(&flags, output))?;
@@ -353,7 +361,7 @@ impl Init {
                 ", with the same flags for the app and its data",
             )
         };
-        let join = if node.settings.mirror {
+        let join = if node.settings.mirror && (self.setup.mirror || self.recovery.is_given()) {
             "basic-agent setup -".to_owned()
         } else {
             format!("basic-agent join -{detect}{service}{address}")

@@ -94,7 +94,7 @@ impl Join {
             } else {
                 with_seeds(flags, &admission)
             };
-            let flags = with_cluster_choices(flags, &admission)?;
+            let flags = with_cluster_choices(flags, &admission, self.setup.service)?;
             self.setup
                 .prepare(file, flags, None, (Origin::App, None), output)?
         };

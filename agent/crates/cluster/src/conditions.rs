@@ -33,7 +33,6 @@ pub enum Observer {
     Files,
     WebServer,
     Path,
-    Code,
     Test,
     Network,
     Host,

@@ -223,6 +223,7 @@ impl Reader {
         let database = self.database();
         let has_pages = database.replicates_pages();
         let (backup, offsite) = self.backup();
+        let mirror = self.optional(&schema::app::MIRROR);
         Config {
             node,
             peer: PeerConfig {
@@ -247,7 +248,8 @@ impl Reader {
             process,
             run_on,
             dismiss: self.dismiss(),
-            mirror: self.required(&schema::app::MIRROR),
+            mirror: mirror == Some(true),
+            declines_mirror: mirror == Some(false),
             mirror_paths: self.mirror_paths(),
             ports: self.app_ports(&launch),
             launch,

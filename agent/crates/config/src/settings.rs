@@ -94,6 +94,8 @@ pub struct Config {
     pub dismiss: Vec<String>,
     /// Whether the writer's code and settings are copied to the other hosts. It can be reloaded.
     pub mirror: bool,
+    /// Whether the settings say `false`, instead of leaving it unset.
+    pub declines_mirror: bool,
     /// Further paths for that.
     pub mirror_paths: Vec<PathBuf>,
     /// Off-site and continuous backups, and drills.
@@ -261,6 +263,19 @@ impl Config {
     pub fn dismissed_paths(&self) -> Vec<PathBuf> {
         let entries = self.dismiss.iter().map(PathBuf::from);
         entries.filter(|path| path.is_absolute()).collect()
+    }
+
+    /// Whether the mirror is off, although it could be on and nobody has declined it. Only a service can have it.
+    pub fn lacks_mirror(&self) -> bool {
+        let has_container = self.compose.as_ref().is_some_and(|it| it.app.is_some());
+        let runs_app =
+            has_container || self.process.unit.is_some() || !self.launch.command.words().is_empty();
+        !self.mirror && !self.declines_mirror && runs_app && !self.has_service_apart_from_app()
+    }
+
+    /// Whether a service runs on the standbys, and the app does not.
+    pub(crate) fn has_service_apart_from_app(&self) -> bool {
+        self.run_on != RunOn::All && self.services.values().any(|it| it.run_on == RunOn::All)
     }
 
     /// Whether the node may replicate paths that the app writes to, and that no setting names. A recovery and a standby site

@@ -10,6 +10,8 @@ use wildmatch::WildMatch;
 /// The groups of the lines that name no directory.
 const ANYWHERE: &str = "";
 const PACKAGES: &str = "package";
+/// Which of these units are enabled is a part of the user's home.
+const USERS_UNITS: &str = ".config/systemd/user";
 
 /// The lines by their directories.
 static LIST: LazyLock<HashMap<&str, Names>> =
@@ -26,7 +28,7 @@ pub(crate) fn has_path(path: &Path) -> bool {
     let Some((directory, name)) = path.parent().zip(path.file_name()) else {
         return false;
     };
-    has_name(name)
+    has_name(name) && !directory.ends_with(USERS_UNITS)
         || directory
             .to_str()
             .is_some_and(|group| has(group, &name.to_string_lossy()))
@@ -115,6 +117,7 @@ mod tests {
             "/etc/security/limits.d/shop.conf",
             "/etc/sudoers.d/deploy",
             "/etc/systemd/system/report.timer",
+            "/home/ann/.config/systemd/user/default.target.wants/shop.service",
             "/home/ann/.pm2/dump.pm2",
             "/home/ann/.ssh/id_deploy",
             "/usr/lib/php/20240924/built_by_hand.so",

@@ -2,8 +2,7 @@
 //!
 //! - `rollout`: orders every planned restart and its undo, so that the site stays up.
 //! - `deploy`: installs a version of the app on all nodes.
-//! - `fingerprint`: compares the app's code and settings between the nodes, and reports a difference that lasts.
-//! - `scans`: reads that code and those settings, for `fingerprint` and `deploy`.
+//! - `scans`: reads the app's code and settings, so that a deployment overwrites no change by hand.
 //! - `files`: versioned files, their release to all nodes or to some, and their delivery to the app
 //!   with automatic rollback.
 //! - `splits`: the share of traffic between two groups of servers, for gradual migrations and
@@ -16,7 +15,6 @@
 
 pub mod deploy;
 pub mod files;
-pub mod fingerprint;
 pub mod proof;
 pub mod rollout;
 mod scans;

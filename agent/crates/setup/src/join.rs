@@ -250,11 +250,12 @@ pub fn with_own_address(mut flags: Vec<FlagValue>, admission: &Admission) -> Vec
     flags
 }
 
-/// Adds the cluster's topology and access to the API, unless the flags say otherwise, and refuses a node that would
+/// Adds the cluster's topology, mirror and access to the API, unless the flags say otherwise, and refuses a node that would
 /// serve data of its own beside the cluster's.
 pub fn with_cluster_choices(
     flags: Vec<FlagValue>,
     admission: &Admission,
+    is_service: bool,
 ) -> Result<Vec<FlagValue>, Error> {
     let is_witness = node::is_witness(&flags);
     // A witness does not give its settings, so the node is then checked like a first one.
@@ -270,6 +271,11 @@ pub fn with_cluster_choices(
         Vec::from_iter(access.map(|(key, value)| node::flag(SET, format!("api.{key}={value}"))));
     let topology = of_database("topology").filter(|_| !is_witness);
     taken.extend(topology.map(|name| node::flag("--topology", name)));
+    let mirror = settings
+        .get("app")
+        .and_then(|app| app.get("mirror")?.as_bool());
+    let mirror = mirror.filter(|_| is_service && !is_witness);
+    taken.extend(mirror.map(|is_on| node::flag(SET, format!("app.mirror={is_on}"))));
     taken.extend(flags);
     let directories = settings.get("app").and_then(|app| app.get("directories"));
     let has_directories =

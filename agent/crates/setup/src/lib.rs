@@ -49,9 +49,6 @@ pub trait Operator: Console {
     /// Asks whether to go on.
     fn confirms(&mut self) -> bool;
 
-    /// Returns the reply to a question, which is empty if there is none.
-    fn ask(&mut self, question: &str) -> String;
-
     /// Runs `doctor`'s checks of a new node, and shows those that need attention. Returns false if one has failed.
     fn examine(&mut self, config: Config) -> Result<bool, Error>;
 }

@@ -87,7 +87,7 @@ pub enum ConditionKind {
     AppUnchecked,
     /// Its app stands by, starts or restarts, so requests for it wait.
     AppWaiting,
-    /// Its code differs from the writer's, and another standby's does not.
+    /// The app's trees differ from the writer's, and another standby's does not.
     CodeDiffers,
     /// Its packages, its settings or its mirrored files differ from the writer's, and another standby's do not.
     HostDiffers,

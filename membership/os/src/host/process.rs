@@ -7,6 +7,7 @@ use std::{fmt, fs, io, iter};
 
 use serde::{Deserialize, Serialize};
 
+use super::units::is_user_manager;
 use crate::host::facts::{Fact, Unknown, observe, observe_secret};
 use crate::host::{files, redact};
 
@@ -178,12 +179,24 @@ impl Process {
         unit.map(str::to_owned)
     }
 
-    /// The system's service unit that it runs in. A user's own units do not count.
+    /// The unit of the user's own systemd that it runs below, such as `user@1000.service`.
+    pub fn user_manager(&self) -> Option<String> {
+        self.outer_service().filter(|unit| is_user_manager(unit))
+    }
+
+    /// The system's service unit that it runs in. That of a user's own systemd counts for its services, and not for its terminals.
     pub fn unit(&self) -> Option<String> {
+        let unit = self.outer_service()?;
+        (!is_user_manager(&unit) || self.name == "systemd" || self.user_unit().is_some())
+            .then_some(unit)
+    }
+
+    fn outer_service(&self) -> Option<String> {
         let groups = self.read("cgroup");
         let mut names = groups.lines().flat_map(|line| line.split('/'));
-        let unit = names.find(|name| name.ends_with(".service"))?;
-        (!unit.starts_with("user@")).then(|| unit.to_owned())
+        names
+            .find(|name| name.ends_with(".service"))
+            .map(str::to_owned)
     }
 
     /// Whether its namespace of a kind such as `pid` is known to differ from this process's.

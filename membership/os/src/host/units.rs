@@ -119,6 +119,11 @@ pub fn unit_of(process: &Process) -> Option<String> {
     (has_launched && property(&unit, "Transient") == "no").then_some(unit)
 }
 
+/// Whether a unit runs a user's own systemd.
+pub fn is_user_manager(unit: &str) -> bool {
+    unit.starts_with("user@")
+}
+
 /// Whether a package or a generator has made the unit with this file, rather than an administrator.
 pub fn is_packaged(fragment: &str) -> bool {
     ["/lib/", "/usr/lib/", "/run/"]

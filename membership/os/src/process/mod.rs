@@ -6,6 +6,7 @@
 //! A leased command is also killed when the caller stops writing to the socket, so it cannot outlast a frozen agent.
 
 mod engine_client;
+mod foreign;
 pub mod launch;
 pub mod reaper;
 mod user;
@@ -25,6 +26,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+pub use self::foreign::stop_all;
 use self::launch::Launch;
 use crate::lines::Lines;
 use crate::meter;

@@ -27,6 +27,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
 use crate::data::directory::{Directory, Member};
+use crate::data::uninstalled;
 use crate::engine::connection::ReconnectingSession;
 use crate::engine::{self, Engine, Occasion, Session, Start, connection_limit};
 use crate::process::server::Process;
@@ -218,11 +219,13 @@ impl Reconciler {
         engine.use_standby_account(member.as_ref().map_or("", |it| &it.lineage.password));
         let has_snapshots = engine.snapshot(0).is_some();
         let saved = directory.saved();
+        let was_uninstalled = uninstalled::is_noted(&self.primary.0.config)?;
         self.primary.update(|view| {
             let local = &mut view.local;
             local.engine = Some(engine.clone());
             local.has_snapshots = has_snapshots;
             local.contents = Some(contents);
+            local.was_uninstalled = was_uninstalled;
             local.member = member;
             local.saved = saved;
         });
@@ -350,7 +353,7 @@ impl Reconciler {
         change(&mut member);
         directory.set_member(Some(&member))?;
         self.primary.update(|view| view.local.member = Some(member));
-        Ok(())
+        uninstalled::forget(&self.primary.0.config)
     }
 
     /// Runs `work` for as long as the server lives and responds.

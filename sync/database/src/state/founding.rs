@@ -40,6 +40,7 @@ impl View {
         let is_entitled = match self.record() {
             Some(record) => {
                 let has_data = self.own.contents == Some(Contents::Tables)
+                    || self.local.was_uninstalled && self.expected().next().is_none()
                     || record.version.term == 1 && record.phase != Phase::Open;
                 self.member().is_none() && record.writer == self.quorum.node && has_data
             }

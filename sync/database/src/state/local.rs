@@ -58,6 +58,8 @@ pub(crate) struct Local {
     pub(crate) has_snapshots: bool,
     pub(crate) contents: Option<Contents>,
     pub(crate) member: Option<Member>,
+    /// An operator has given the data directory back to a plain server, so it may lack tables without having been wiped.
+    pub(crate) was_uninstalled: bool,
     /// The server's private port, once it accepts connections.
     pub(crate) port: Option<u16>,
     pub(crate) stamp: Stamp,

@@ -27,6 +27,9 @@ def drop_in(machine, unit, *settings):
 
 def detect(machine, command, flags="", token=None):
     own = f"--id {machine.name} --advertise {machine.address}:9400"
+    # Such machines have all of this host's /usr and /var, and the tests prepare each by hand.
+    if not machine.system and command == "init" and "mirror" not in flags:
+        own += " --set app.mirror=false"
     variable = f"BASIC_AGENT_JOIN_TOKEN={token} " if token else ""
     return f"{variable}basic-agent {command} --detect --yes --service {own} {flags}"
 

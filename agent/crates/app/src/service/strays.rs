@@ -3,22 +3,20 @@
 //! Habit starts them on a standby. `pm2 ls`, for example, leaves a daemon behind, to which the unit would later hand the app.
 //! Only a process of the unit's own account counts, and none that another service has launched.
 
+use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::time::{Duration, Instant};
-use std::{io, thread};
+use std::time::Duration;
 
 use basic_os::account::Account;
 use basic_os::host::process::Process;
 use basic_os::host::sockets::tcp_holder;
 use basic_os::host::units::{full_name, property, unit_of};
 use basic_os::paths::{self, if_present};
-use rustix::process::{Pid, Signal, kill_process};
+use basic_os::process::stop_all;
 use tracing::warn;
 
-const STOP_MAX: Duration = Duration::from_secs(3);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A process's start time is derived from the time of the boot, which has whole seconds.
 const START_TOLERANCE: Duration = Duration::from_secs(2);
 
@@ -53,7 +51,7 @@ pub(super) fn end(unit: &str, port: Option<u16>) -> io::Result<()> {
         .filter(|process| user.is_some() && process.user() == user)
     {
         warn!(unit, process = %stray, "stopping a copy that runs outside its unit");
-        stop(&Process::family(stray.pid, &all));
+        stop_all(&Process::family(stray.pid, &all));
     }
     Ok(())
 }
@@ -74,23 +72,6 @@ fn named_by(file: &Path) -> io::Result<Option<Process>> {
         process.user() == Some(found.uid())
             && process.start_time().is_some_and(|start| start <= written)
     }))
-}
-
-fn stop(family: &[&Process]) {
-    let deadline = Instant::now() + STOP_MAX;
-    signal(family, Signal::TERM);
-    while family.iter().any(|process| process.is_alive()) && Instant::now() < deadline {
-        thread::sleep(POLL_INTERVAL);
-    }
-    signal(family, Signal::KILL);
-}
-
-fn signal(family: &[&Process], signal: Signal) {
-    let alive = family.iter().filter(|process| process.is_alive());
-    for pid in alive.filter_map(|process| Pid::from_raw(process.pid.cast_signed())) {
-        // The process may have ended meanwhile.
-        let _ = kill_process(pid, signal);
-    }
 }
 
 #[cfg(test)]

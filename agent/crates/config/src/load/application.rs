@@ -110,11 +110,6 @@ impl Reader {
                 "an absolute path",
             );
         }
-        let is_everywhere = |run_on| run_on == crate::RunOn::All;
-        let has_service_everywhere = settings
-            .services
-            .values()
-            .any(|service| is_everywhere(service.run_on));
         let expected = if !settings.mirror || self.is_witness {
             return;
         } else if settings.launch.command.words().is_empty()
@@ -122,7 +117,7 @@ impl Reader {
             && !self.has_container()
         {
             "possible without [app] unit, command or container, because the agent must know where the app runs"
-        } else if has_service_everywhere && !is_everywhere(settings.run_on) {
+        } else if settings.has_service_apart_from_app() {
             "possible with a service on all nodes and the app on the writer, because each snapshot would restart that service; give both the same run_on"
         } else {
             return;

@@ -268,8 +268,8 @@ pub(crate) static DISMISS: Key<Vec<Text>> = Key::new(
 
 pub(crate) static MIRROR: Key<bool> = Key::new(
     id("mirror"),
-    Initial::Default("false"),
-    "Copy the writer's files, packages and accounts to the other hosts whenever they change. `--mirror` sets it.",
+    Initial::Unset { example: "true" },
+    "Copy the writer's files, packages and accounts to the other hosts whenever they change. `setup` and `init --service` set it, unless you give `false`. Without a value it is off, and a service reports that.",
 );
 
 pub(crate) static MIRROR_PATHS: Key<Vec<Text>> = Key::new(

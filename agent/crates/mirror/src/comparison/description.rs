@@ -127,7 +127,7 @@ impl Description {
 }
 
 impl Places {
-    /// The app's own code and settings are left out, because its fingerprint compares those.
+    /// The app's own code and settings are left out, because the mirror compares those.
     pub(super) fn find(settings: &Config) -> Result<Self> {
         let data_dir = &settings.node.data_dir;
         let installation = Installation::read(data_dir).map_err(about(data_dir))?;

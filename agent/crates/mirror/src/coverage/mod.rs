@@ -48,7 +48,7 @@ use crate::inspect::{containers, crontab, unmanaged};
 use crate::inventory::code::Code;
 use crate::inventory::covered::Covered;
 use crate::inventory::{Clues, Evidence, Inventory, Scope};
-use crate::system::{cron, services, timers};
+use crate::system::{cron, schedulers, services, timers};
 use crate::update;
 use basic_agent_cluster::advice::with_dismissal;
 use basic_agent_config::Installation;
@@ -422,6 +422,7 @@ impl Inspector {
     pub(crate) fn scope(&self, configured: &Scope) -> Scope {
         let mut scope = configured.clone();
         scope.units.extend(services::gated());
+        scope.schedulers = schedulers();
         for Known { app, .. } in self.programs() {
             let unit = app.main.unit();
             if !unit.is_some_and(|unit| unit == scope.agent_unit || scope.units.contains(&unit)) {

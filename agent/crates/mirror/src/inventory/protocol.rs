@@ -17,6 +17,8 @@ pub(super) const HOLD: Duration = Duration::from_secs(5);
 pub(crate) struct Scope {
     /// The services of the app.
     pub(crate) units: BTreeSet<String>,
+    /// cron, and the services of the team's timers. Their processes count if they run as one of `users`.
+    pub(crate) schedulers: BTreeSet<String>,
     /// Processes of the app without a unit of their own. Their descendants count too.
     pub(crate) processes: BTreeSet<u32>,
     /// The app's accounts, without root. They tell whose a file is if its writer has already exited.

@@ -448,9 +448,17 @@ fn writer_of(process: &Process, scope: &Scope) -> Option<Option<Writer>> {
         })
     };
     let is_listed = |process: &Process| scope.processes.contains(&process.pid);
+    let is_accounts = |process: &Process| {
+        process
+            .user()
+            .is_some_and(|user| scope.users.contains(&user))
+    };
     Some(match process.unit() {
         Some(unit) if unit == update::UNIT => writer(&unit, WriterKind::Deployment),
         Some(unit) if scope.units.contains(&unit) => writer(&unit, WriterKind::App),
+        Some(unit) if scope.schedulers.contains(&unit) && is_accounts(process) => {
+            writer(&unit, WriterKind::App)
+        }
         Some(unit) if unit == scope.agent_unit => {
             writer("a command or a job of the app", WriterKind::LaunchedByAgent)
         }

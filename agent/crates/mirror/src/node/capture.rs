@@ -7,6 +7,9 @@ use crate::error::{Error, Result};
 use crate::snapshot::{self, Contents, Index, Retained, Scope, State};
 use crate::system::{Origin, System, cron, dpkg};
 
+/// Another host's version could lock that host's operator out.
+const SUDOERS: &str = "/etc/sudoers";
+
 /// How much of the host a snapshot has.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Extent {
@@ -16,10 +19,8 @@ pub(super) enum Extent {
 }
 
 impl Mirror {
-    /// An app that runs on all nodes writes on each of them, and its hosts get no files while it serves.
     pub(super) fn may_be_whole(&self) -> bool {
-        !self.runs_on_all()
-            && self.own.borrow().accepts_whole
+        self.own.borrow().accepts_whole
             && self
                 .reports
                 .all()
@@ -44,11 +45,16 @@ impl Mirror {
         let begins = (extent == Extent::Widest || state.history.is_empty()) && self.may_be_whole();
         let uses_cron = cron::is_used();
         let retained = Retained::of_writer(store)?;
-        if was_whole && !self.runs_on_all() || begins {
+        if was_whole || begins {
             scope.widen(uses_cron);
             // What could not be one of the app's trees is copied with the rest.
             omitted.clear();
             require_idle_dpkg()?;
+            if dpkg::is_edited(SUDOERS)? {
+                omitted.push(format!(
+                    "{SUDOERS} is edited, and belongs to the host; move your rules to {SUDOERS}.d"
+                ));
+            }
         }
         if scope.is_whole() && !was_whole {
             let sizes =

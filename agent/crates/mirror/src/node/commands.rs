@@ -1,22 +1,25 @@
 //! Keeps a planned handover from losing what a newly adopted path has, or what a command of cron or of a timer writes.
 //!
-//! Such a command is never stopped. Its queries to a database server follow the writer, but a SQLite file on a standby does not
-//! keep its commits.
+//! Such a command's queries to a database server follow the writer, but a SQLite file on a standby does not keep its commits.
+//! So a handover waits for a command that may write such a file, and any other move of the writer stops it with the app.
 
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use basic_agent_config::Config;
+use basic_directories::AdoptedPath;
 use basic_os::host::process::Process;
 use basic_os::paths::if_present;
+use basic_os::process::stop_all;
 use tokio::time::{Instant, sleep};
+use tracing::warn;
 
 use super::FLUSH_TIMEOUT;
 use super::Mirror;
+use crate::blocking;
 use crate::error::{Error, Result, about};
-use crate::system::{cron, timers};
-use crate::{blocking, snapshot};
+use crate::system::schedulers;
 
 pub(super) const AWAIT_COMMANDS: &str = "mirror.await-commands.1";
 /// The operator who has asked for the handover waits meanwhile.
@@ -24,7 +27,7 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Mirror {
-    /// Returns once a standby has each of the writer's adopted paths, and no such command has a replicated SQLite file open. It
+    /// Returns once a standby has each of the writer's adopted paths, and no such command may write a replicated SQLite file. It
     /// fails if that takes long.
     pub(crate) async fn await_commands(&self) -> Result<()> {
         match self.writer() {
@@ -61,41 +64,79 @@ impl Mirror {
         self.parts.directories.as_ref()?.uncopied_adoption()
     }
 
+    /// Stops the commands whose further commits would be lost.
+    pub(super) async fn stop_writing_commands(self: Arc<Self>) {
+        let stopping = blocking(move || {
+            let commands = self.writing_commands()?;
+            for (process, database) in &commands {
+                warn!(%process, ?database, "stopping a scheduled command, because this host is no longer the writer");
+            }
+            stop_all(&Vec::from_iter(commands.iter().map(|(process, _)| process)));
+            Ok(())
+        });
+        if let Err(error) = stopping.await {
+            warn!(%error, "a scheduled command may go on writing to this host's SQLite files");
+        }
+    }
+
     fn require_no_loss(&self) -> Result<()> {
-        let settings = self.settings();
-        match self.uncopied_adoption() {
-            Some(path) => Err(Error::Adopting(path)),
-            None if settings.replicates_sqlite_files() => require_no_command(&settings),
+        if let Some(path) = self.uncopied_adoption() {
+            return Err(Error::Adopting(path));
+        }
+        match self.writing_commands()?.pop() {
+            Some((process, database)) => Err(Error::CommandWrites {
+                process: process.to_string(),
+                database,
+            }),
             None => Ok(()),
         }
     }
-}
 
-fn require_no_command(settings: &Config) -> Result<()> {
-    let mut units = Vec::from_iter(timers::gated().into_values());
-    units.push(cron::UNIT.to_owned());
-    let mut replicated = snapshot::protected(settings)?;
-    replicated.retain(|path| !settings.dismissed_paths().contains(path));
-    for process in Process::all() {
-        if !process.unit().is_some_and(|unit| units.contains(&unit)) {
-            continue;
-        }
-        let descriptors = if_present(process.descriptors()).map_err(about("/proc"))?;
-        // Every replicated database is in WAL mode, and each connection keeps the log open.
-        for descriptor in descriptors.into_iter().flatten() {
-            let database = descriptor
-                .target
-                .to_str()
-                .and_then(|log| log.strip_suffix("-wal"));
-            if let Some(database) = database.map(PathBuf::from)
-                && database.ancestors().any(|path| replicated.contains(path))
-            {
-                return Err(Error::CommandWrites {
-                    process: process.to_string(),
-                    database,
-                });
+    /// The scheduled processes that have a replicated SQLite database open, or run as its owner, each with that database. Root
+    /// could open any file, so its commands count only once they have. It blocks.
+    fn writing_commands(&self) -> Result<Vec<(Process, PathBuf)>> {
+        let mut databases = Vec::new();
+        for file in self.sqlite_files() {
+            if let Some(real) = if_present(file.canonicalize()).map_err(about(&file))? {
+                let owner = real.metadata().map_err(about(&real))?.uid();
+                databases.push((real, owner));
             }
         }
+        let units = schedulers();
+        if databases.is_empty() || units.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut commands = Vec::new();
+        for process in Process::all() {
+            if !process.unit().is_some_and(|unit| units.contains(&unit)) {
+                continue;
+            }
+            let descriptors = if_present(process.descriptors()).map_err(about("/proc"))?;
+            let is_open =
+                |file: &Path| descriptors.iter().flatten().any(|open| open.target == file);
+            let user = process.user().filter(|user| *user != 0);
+            let used = databases
+                .iter()
+                .find(|(file, owner)| user == Some(*owner) || is_open(file));
+            commands.extend(used.map(|(file, _)| (process, file.clone())));
+        }
+        Ok(commands)
     }
-    Ok(())
+
+    /// The databases that are replicated by pages.
+    fn sqlite_files(&self) -> Vec<PathBuf> {
+        let settings = self.settings();
+        if !settings.replicates_sqlite_files() {
+            return Vec::new();
+        }
+        let located = |(name, file): (String, PathBuf)| match settings.directories.paths.get(&name)
+        {
+            Some(directory) => Some(directory.join(file)),
+            None => Some(AdoptedPath::from_name(&name)?.root().join(file)),
+        };
+        let directories = self.parts.directories.iter();
+        let found = directories.flat_map(|directories| directories.databases().borrow().clone());
+        let main = settings.database.sqlite_file().map(Path::to_owned);
+        found.filter_map(located).chain(main).collect()
+    }
 }

@@ -111,16 +111,10 @@ impl Mirror {
                 self.install(head.clone()).await?;
             }
         }
-        if !self.has(head) {
-            let is_ordered = self
-                .own
-                .borrow()
-                .head
-                .as_ref()
-                .is_none_or(|own| own.equalized < head.equalized);
-            if is_ordered || !self.runs_on_all() {
-                self.install_as_standby(head).await?;
-            }
+        if !self.has(head)
+            && (self.is_ordered(head) || !self.runs_on_all() || self.leaves_app_alone(head))
+        {
+            self.install_as_standby(head).await?;
         }
         let changes = self.differences(head.index).await?;
         self.deployment()?;
@@ -135,6 +129,20 @@ impl Mirror {
             }
         });
         Ok(())
+    }
+
+    /// Whether an operator or a deployment has asked for a snapshot.
+    fn is_ordered(&self, head: &Head) -> bool {
+        let own = self.own.borrow();
+        own.head
+            .as_ref()
+            .is_none_or(|own| own.equalized < head.equalized)
+    }
+
+    /// Whether an app that runs on all nodes can go on serving here, because the snapshot changes none of its trees.
+    fn leaves_app_alone(&self, head: &Head) -> bool {
+        let has_trees = (self.own.borrow().head.as_ref()).is_some_and(|own| own.has_trees_of(head));
+        has_trees && self.runs_on_all() && !self.is_ordered(head)
     }
 
     async fn complete_pending(self: &Arc<Self>) -> Result<()> {
@@ -179,7 +187,9 @@ impl Mirror {
             .locked(|this| snapshot::protected(&this.settings()))
             .await?;
         let data = snapshot::data_paths(&self.settings())?;
-        let restarts = self.has_running_code() && self.differences(head.index).await?.count > 0;
+        let restarts = self.has_running_code()
+            && !self.leaves_app_alone(&head)
+            && self.differences(head.index).await?.count > 0;
         let writing = async {
             self.require_no_casualty(&head)?;
             self.update(|own| own.installing = Some(head.clone()));

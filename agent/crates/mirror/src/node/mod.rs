@@ -37,7 +37,7 @@ use basic_agent_types::candidacy::ConditionKind;
 use basic_agent_types::finding::Finding;
 use basic_membership::Cluster;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
@@ -49,7 +49,7 @@ pub use self::transfer::Source;
 use crate::error::{Error, Result};
 use crate::exchange::Exchange;
 use crate::programs::UNIT_DIRECTORY;
-use crate::snapshot::{Head, Retained, Scan, Scope, State, Store, is_output};
+use crate::snapshot::{Head, Retained, Scan, Scope, State, Store, is_in_cache, is_output};
 use crate::system;
 use crate::{Parts, RETRY_INTERVAL, SAFETY_INTERVAL, WAIT_INTERVAL, blocking};
 
@@ -61,6 +61,8 @@ const QUIET_TIME: Duration = Duration::from_secs(2);
 const QUIET_TIMEOUT: Duration = Duration::from_secs(10);
 /// A build or a pull changes no file of the project.
 const IMAGES_INTERVAL: Duration = Duration::from_secs(10);
+/// The changes in caches and logs cause at most one scan in this time.
+const CACHES_INTERVAL: Duration = Duration::from_secs(300);
 pub(crate) const COLLECTION_INTERVAL: Duration = Duration::from_secs(3600);
 
 pub struct Mirror {
@@ -204,6 +206,7 @@ impl Mirror {
 
     async fn keep_watching(&self) {
         let watch = self.watch.wait().await;
+        let in_cache = Notify::new();
         let matters = |path: &Path, is_closing: bool| {
             if is_closing {
                 return self.in_use.lock().contains(path);
@@ -211,15 +214,29 @@ impl Mirror {
                 return false;
             }
             let scope = self.scope.lock();
+            if scope.contains(path) && is_in_cache(path) {
+                in_cache.notify_one();
+                return false;
+            }
             scope.contains(path)
                 || scope.leads_through(path)
                 || path.starts_with(UNIT_DIRECTORY)
                 || scope.is_whole() && system::is_source(path)
         };
-        loop {
-            watch.changed(matters).await;
-            self.note_change();
-        }
+        let at_once = async {
+            loop {
+                watch.changed(matters).await;
+                self.note_change();
+            }
+        };
+        let at_intervals = async {
+            loop {
+                in_cache.notified().await;
+                self.note_change();
+                sleep(CACHES_INTERVAL).await;
+            }
+        };
+        tokio::join!(at_once, at_intervals);
     }
 
     /// A shared file that has a version is in no snapshot, and its edits travel as versions.
@@ -501,6 +518,9 @@ impl Mirror {
 
 impl Monitored for Mirror {
     fn findings(&self) -> Vec<Finding> {
+        if self.parts.settings.borrow().config.lacks_mirror() {
+            return vec![report::lack_of_mirror()];
+        }
         self.reports
             .all()
             .iter()
@@ -509,8 +529,16 @@ impl Monitored for Mirror {
             .collect()
     }
 
-    fn metrics(&self, _: &mut Encoder<'_>) -> fmt::Result {
-        Ok(())
+    fn metrics(&self, encoder: &mut Encoder<'_>) -> fmt::Result {
+        let reports = self.reports.all();
+        encoder.gauge(
+            "app_code_differs",
+            "Nodes whose code or settings files differ from the writer's.",
+            reports
+                .values()
+                .filter(|report| report.has_other_trees())
+                .count(),
+        )
     }
 }
 

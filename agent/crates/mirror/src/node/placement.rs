@@ -16,4 +16,8 @@ impl CodeReplica for Mirror {
     async fn flush_before_stop(self: Arc<Self>) {
         Mirror::flush_before_stop(&self).await;
     }
+
+    async fn stop_commands(self: Arc<Self>) {
+        self.stop_writing_commands().await;
+    }
 }

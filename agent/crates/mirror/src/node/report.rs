@@ -127,10 +127,27 @@ pub(super) fn condition(reports: &Reports, node: &str) -> Option<NodeCondition> 
     let reason = own
         .shortcoming()
         .filter(|_| has_better && own.role != Role::Writer)?;
-    Some(NodeCondition::new(ConditionKind::HostDiffers, reason))
+    let kind = if own.has_other_trees() {
+        ConditionKind::CodeDiffers
+    } else {
+        ConditionKind::HostDiffers
+    };
+    Some(NodeCondition::new(kind, reason))
+}
+
+/// For a cluster that could have the mirror.
+pub(super) fn lack_of_mirror() -> Finding {
+    Finding::warning(Kind::MirrorIncomplete, "the mirror is off, so a change of the code, the settings, the packages or the accounts stays on its host")
+        .subject("off")
+        .cause("the cluster was set up without it, and only you know which host's files are right")
+        .next("run `sudo basic-agent configure --mirror` on that host. If you keep the hosts equal yourself, run `sudo basic-agent configure --set app.mirror=false`")
 }
 
 impl Report {
+    pub(super) fn has_other_trees(&self) -> bool {
+        self.own_changes.count > self.own_changes.elsewhere
+    }
+
     fn shortcoming(&self) -> Option<String> {
         if self.package_failure.is_some() {
             return Some("it lacks some of the writer's packages".to_owned());

@@ -297,7 +297,7 @@ impl Mirror {
         let author = history.first().map(|head| &head.node);
         let has_unpublished = !self.runs_on_all()
             && self.reports.all().iter().any(|(node, report)| {
-                report.own_changes.count > report.own_changes.elsewhere && author != Some(node)
+                report.has_other_trees() && author != Some(node)
                     || report.role == Role::FormerWriter && report.is_outstanding
             });
         for head in Head::without_rejected(&history) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use basic_agent_config::Config;
+use basic_agent_config::{Config, RunOn};
 use basic_os::host::units::full_name;
 use tokio::time::sleep;
 use tracing::warn;
@@ -45,6 +45,8 @@ pub(super) fn of_team(
         &(&previous.services | &services::gated()),
     )?;
     services.retain(|unit| !others.contains(unit) && !timers.values().any(|other| other == unit));
+    // The app may call such a service on each of its hosts.
+    services.retain(|_| settings.run_on == RunOn::Writer);
     Ok((timers, services))
 }
 

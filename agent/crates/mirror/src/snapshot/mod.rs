@@ -19,7 +19,6 @@ mod install;
 mod local;
 mod managed;
 mod merge;
-mod named;
 mod places;
 mod prepare;
 mod retained;
@@ -56,7 +55,7 @@ pub use prepare::{Wanted, install_packages};
 pub use retained::Retained;
 pub(crate) use scan::{Contents, Scan, scan, scan_host};
 pub use scope::Scope;
-pub(crate) use scope::is_output;
+pub(crate) use scope::{is_in_cache, is_output};
 pub(crate) use sqlite::log_index;
 
 use crate::disk;

@@ -14,28 +14,11 @@ use basic_os::host::names;
 use basic_os::paths::{self, Intent, if_present};
 
 use super::images::{Images, ask_engine};
-use super::named::{Named, named_in};
 use super::scope::{Scope, is_hosts};
 use super::{Store, managed_paths};
 use crate::error::{Result, about};
 use crate::programs::{Programs, UNIT_DIRECTORY, is_packaged, normalized};
 
-/// The settings of interpreters, application servers and mail relays.
-const SETTINGS: &[&str] = &[
-    "ImageMagick-*",
-    "exim4",
-    "mailname",
-    "msmtprc",
-    "nullmailer",
-    "php",
-    "php-fpm.conf",
-    "php-fpm.d",
-    "php.d",
-    "php.ini",
-    "postfix",
-    "smtpd.conf",
-    "uwsgi",
-];
 /// How the names of those directories in `/etc` begin that are no app's own, although it may read a file there.
 const SHARED_SETTINGS: &[&str] = &[
     "alternatives",
@@ -137,15 +120,6 @@ impl Scope {
                 finder.add(directory)?;
             }
         }
-        for path in SETTINGS
-            .iter()
-            .flat_map(|name| matching(&Path::new("/etc").join(name)))
-        {
-            finder.add(&path)?;
-            let named = named_in(&path)?;
-            named.files.iter().try_for_each(|file| finder.add(file))?;
-            finder.scope.directories.extend(named.directories);
-        }
         let of_renewals = Renewal::named_files(settings).map_err(about("/etc/letsencrypt"))?;
         for path in of_renewals.iter().chain(&settings.mirror_paths) {
             finder.add(path)?;
@@ -198,6 +172,7 @@ impl Scope {
                 .any(|above| scope.excluded.contains(above) || above != root && all.contains(above))
         });
         scope.roots.extend(ignored_code(settings));
+        scope.add_output_directories();
         Ok((scope, omitted))
     }
 }
@@ -212,9 +187,6 @@ impl Finder {
         {
             self.add_project(path)?;
         }
-        let texts = configuration.read.files.values();
-        let named = Named::from_texts(texts.map(|file| file.text.as_str()));
-        self.scope.directories.extend(named.directories);
         let mut files = configuration.secrets();
         files.extend(
             configuration

@@ -139,6 +139,12 @@ pub(super) fn is_disposable(name: &OsStr) -> bool {
     name == "__pycache__" || name.to_string_lossy().starts_with(TEMPORARY)
 }
 
+/// Whether a path is below a directory that is named like one for caches or logs. It may be a library's all the same.
+pub(crate) fn is_in_cache(path: &Path) -> bool {
+    let mut above = path.parent().into_iter().flat_map(Path::iter);
+    above.any(|name| matches!(name.to_str(), Some(".cache" | "cache" | "log" | "logs")))
+}
+
 /// Whether a file is a log or the like, which a scan leaves out. A directory with such a name may hold code.
 pub(crate) fn is_output(name: &OsStr) -> bool {
     let name = name.to_string_lossy();

@@ -26,6 +26,15 @@ impl Scope {
     /// Extends it from the app's trees to the whole server. The caller completes the system.
     pub(crate) fn widen(&mut self, uses_cron: bool) {
         self.system = Some(System::with_cron(uses_cron));
+        let prepared = self
+            .directories
+            .iter()
+            .filter(|path| path.starts_with(LOGS));
+        self.log_files = prepared.flat_map(|path| prepared_logs(path)).collect();
+    }
+
+    /// Adds the directories for logs and caches, without their content. A program creates only its files there.
+    pub(super) fn add_output_directories(&mut self) {
         // With a directory of its own, journald would begin to store its log on the disk.
         let is_shared =
             |path: &PathBuf| !matches!(file_name(path), "" | "journal" | "private" | "basic-agent");
@@ -33,8 +42,6 @@ impl Scope {
         let nested = of_logs.iter().flat_map(|path| children(path));
         of_logs.extend(Vec::from_iter(nested.filter(is_shared)));
         of_logs.push(LOGS.into());
-        let prepared = of_logs.iter().flat_map(|path| prepared_logs(path));
-        self.log_files = prepared.collect();
         self.directories.extend(of_logs);
         self.directories
             .extend(children("/var/cache".as_ref()).filter(is_shared));

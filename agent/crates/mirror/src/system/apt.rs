@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use basic_os::atomic::directory_of;
+use basic_os::host::files::PathFacts as _;
 use basic_os::paths::{self, if_present};
 use basic_os::program::{Failure, Program};
 use tracing::warn;
@@ -53,7 +54,7 @@ struct Selection {
 }
 
 pub fn is_present() -> bool {
-    Path::new("/usr/bin/apt-get").exists()
+    Path::new("/usr/bin/apt-get").is_present()
 }
 
 /// What this host must do to get from the packages of one snapshot to those of the next.

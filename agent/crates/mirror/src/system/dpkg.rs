@@ -65,6 +65,23 @@ pub(crate) fn removed() -> Result<BTreeSet<String>> {
     Ok(removed.map(|stanza| stanza.name().to_owned()).collect())
 }
 
+/// Whether a package's settings file differs from what the package has installed.
+pub(crate) fn is_edited(file: &str) -> Result<bool> {
+    let status = text(STATUS)?;
+    let mut entries = status.lines().filter_map(|line| {
+        line.strip_prefix(' ')?
+            .strip_prefix(file)?
+            .strip_prefix(' ')
+    });
+    match entries.next().and_then(|entry| entry.split(' ').next()) {
+        Some(digest) if Path::new(file).try_exists().map_err(about(file))? => Ok(
+            !crate::error::run(basic_os::program::Program::new("md5sum").arg(file))?
+                .starts_with(digest),
+        ),
+        _ => Ok(false),
+    }
+}
+
 /// Whether dpkg is changing the host. A file that it has just unpacked is in no package's list yet.
 pub(crate) fn is_working() -> Result<bool> {
     let names = if_present(paths::names(UPDATES)).map_err(about(UPDATES))?;
@@ -303,11 +320,6 @@ impl<'a> Stanza<'a> {
     pub(crate) fn section(self) -> &'a str {
         let section = self.field("Section");
         section.rsplit_once('/').map_or(section, |(_, last)| last)
-    }
-
-    /// The packages that a field names.
-    pub(crate) fn relations(self, field: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-        related(self.field(field))
     }
 
     /// A package that is being upgraded passes through other states than `installed`.

@@ -1,7 +1,7 @@
 //! The parts of a server that cannot be copied as files: its packages and its accounts. Everything here blocks.
 //!
 //! - `dpkg` reads what is installed, `packages` decides what to change, and `apt` does that. `repack` makes an archive of
-//!   a package that no source has. `versions` says which versions count as the same.
+//!   a package that the other hosts cannot download. `versions` says which versions count as the same.
 //! - `accounts` decides about users and groups, and `shadow` reads and changes them.
 //! - `cron`, `timers` and `services` keep the crontabs and the team's units, which are copied as files, from running on a standby.
 
@@ -135,4 +135,11 @@ impl System {
     pub(crate) fn blobs(&self) -> impl Iterator<Item = Blob> {
         self.packages.values().filter_map(|package| package.archive)
     }
+}
+
+/// The units whose commands start only on the writer, and then outlast a move: cron, and the services of the team's timers.
+pub(crate) fn schedulers() -> BTreeSet<String> {
+    let mut units = BTreeSet::from_iter(timers::gated().into_values());
+    units.extend(cron::has_gate().then(|| cron::UNIT.to_owned()));
+    units
 }

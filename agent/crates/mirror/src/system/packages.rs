@@ -21,7 +21,7 @@ pub struct Installed {
     pub is_held: bool,
     /// What it depends on, and only an operator may install: packages that belong to a host. A snap needs itself.
     pub needs: BTreeSet<String>,
-    /// Its `.deb` file, if none of the writer's sources has the package.
+    /// Its `.deb` file, if no source that the other hosts get has it.
     pub archive: Option<Blob>,
 }
 
@@ -47,6 +47,8 @@ pub(super) struct Offer {
     candidate: Option<String>,
     /// The versions that a source has.
     pub(super) versions: BTreeSet<String>,
+    /// The address and the suite of each source that has the installed version.
+    pub(super) origins: Vec<(String, String)>,
 }
 
 /// Where a package comes from.
@@ -185,7 +187,13 @@ pub(super) fn offers(policy: &str) -> BTreeMap<&str, Offer> {
             ["Installed:", text] => offer.installed = known(text),
             ["Candidate:", text] => offer.candidate = known(text),
             [_, super::dpkg::STATUS] => {}
-            _ if line.starts_with("       ") => drop(offer.versions.insert(version.to_owned())),
+            [_, address, suite, ..] if line.starts_with("       ") => {
+                offer.versions.insert(version.to_owned());
+                if offer.installed.as_deref() == Some(version) {
+                    offer.origins.push((address.to_owned(), suite.to_owned()));
+                }
+            }
+            _ if line.starts_with("       ") => {}
             ["***", text, ..] | [text, ..] => version = text,
             [] => {}
         }

@@ -1,4 +1,4 @@
-//! Makes a `.deb` file of an installed package that no source has, such as one that was downloaded by hand.
+//! Makes a `.deb` file of an installed package that no other host's sources have, such as one that was downloaded by hand.
 
 use std::fs::{self, File};
 use std::os::unix::ffi::OsStrExt as _;
@@ -8,11 +8,12 @@ use basic_os::paths::if_present;
 use basic_os::program::Program;
 
 use super::dpkg::{self, Stanza};
-use super::packages::offers;
+use super::packages::{Offer, offers};
 use super::{Packages, apt};
 use crate::error::{Result, about, run};
 use crate::store::{Batch, Blob, Store};
 
+const HOSTS_SOURCES: &str = "/etc/apt/sources.list";
 /// The files of a package that dpkg keeps in its database.
 const CONTROL_FILES: [&str; 11] = [
     "conffiles",
@@ -70,12 +71,29 @@ pub(super) fn add_archives(
     }
     let status = dpkg::text(dpkg::STATUS)?;
     let stanzas = dpkg::by_name(&status);
-    for name in new.iter().filter(|name| !has_source(name)) {
+    let own_sources = dpkg::text(HOSTS_SOURCES)?;
+    let is_unshared =
+        |name: &str| has_only_hosts_sources(&offers[name], &offers["dpkg"], &own_sources);
+    for name in new
+        .iter()
+        .filter(|name| !has_source(name) || is_unshared(name))
+    {
         if let Some((package, stanza)) = packages.get_mut(name).zip(stanzas.get(name)) {
             package.archive = Some(repack(store, *stanza)?);
         }
     }
     Ok(())
+}
+
+/// Whether the installed version is only in backports, or in a further source of `sources.list`. The mirror leaves the files
+/// that name those on their host. `base` is a package of the distribution.
+fn has_only_hosts_sources(offer: &Offer, base: &Offer, sources_list: &str) -> bool {
+    let is_hosts = |(address, suite): &(String, String)| {
+        let is_distributions =
+            suite.contains("-security/") || base.origins.iter().any(|(known, _)| known == address);
+        suite.contains("-backports") || !is_distributions && sources_list.contains(address)
+    };
+    !offer.origins.is_empty() && offer.origins.iter().all(is_hosts)
 }
 
 fn repack(store: &Store, stanza: Stanza<'_>) -> Result<Blob> {
@@ -155,6 +173,26 @@ fn control_of(stanza: Stanza<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_version_is_packed_if_only_the_hosts_own_files_name_its_source() {
+        let is_packed = |source: &str| {
+            let entry = |name, source| {
+                format!(
+                    "{name}:\n  Installed: 1\n *** 1 500\n        500 {source} amd64 Packages\n        100 /var/lib/dpkg/status\n"
+                )
+            };
+            let policy = entry("dpkg", "http://debian.test trixie/main") + &entry("tool", source);
+            let offers = offers(&policy);
+            let list = "deb http://debian.test trixie main\ndeb http://vendor.test/ stable main\ndeb http://security.test trixie-security main";
+            has_only_hosts_sources(&offers["tool"], &offers["dpkg"], list)
+        };
+        assert!(is_packed("http://debian.test trixie-backports/main"));
+        assert!(is_packed("http://vendor.test stable/main"));
+        assert!(!is_packed("http://debian.test trixie-updates/main"));
+        assert!(!is_packed("http://security.test trixie-security/main"));
+        assert!(!is_packed("http://copied.test stable/main"));
+    }
 
     #[test]
     fn the_control_file_lacks_what_dpkg_has_added() {

@@ -20,7 +20,8 @@ use basic_agent_types::millis;
 use basic_os::{atomic, paths};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
-use tracing::{info, warn};
+use tokio::time::sleep;
+use tracing::{debug, info, warn};
 
 use crate::scans::Scans;
 
@@ -34,6 +35,7 @@ pub(super) const UNCOMPARED_DIRECTORY: &str = "before-deployment";
 const UNCOMPARED_PENDING_DIRECTORY: &str = "before-deployment.pending";
 /// The files that a message names.
 const NAMED_MAX: usize = 3;
+const LOOK_INTERVAL: Duration = Duration::from_secs(8);
 
 /// The hash of each file, in hexadecimal.
 type Fingerprint = BTreeMap<PathBuf, String>;
@@ -81,6 +83,31 @@ impl ChangesByHand {
         let named = changes.map(|changes| Vec::from_iter(changes.code.into_iter().take(NAMED_MAX)));
         *self.changed_code.lock() = named.clone().unwrap_or_default();
         Ok(named)
+    }
+
+    /// Keeps the findings up to date. Never returns.
+    pub(super) async fn keep_looking(&self) {
+        let mut examined = Arc::default();
+        loop {
+            sleep(LOOK_INTERVAL).await;
+            if matches!(*self.recorded.lock().await, Recorded::Missing) {
+                continue;
+            }
+            let looking = async {
+                let age_max = self.scans.usual_age();
+                let scan = self.scans.at_most(age_max).await?;
+                // A deployed tag is in no scan.
+                if !Arc::ptr_eq(&scan, &examined) || self.scans.tagged_project().is_some() {
+                    self.look(age_max).await?;
+                }
+                io::Result::Ok(scan)
+            };
+            match looking.await {
+                Ok(scan) => examined = scan,
+                // The check before a deployment reports this error.
+                Err(error) => debug!(%error, "cannot look for changes by hand"),
+            }
+        }
     }
 
     /// Call this before an update.

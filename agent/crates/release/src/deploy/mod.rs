@@ -11,8 +11,8 @@
 //! - `history`: what a node must have, and which steps it may take.
 //!
 //! `driver` performs the coordinator's calls, and `node` a node's part, with its `commands` and its `disk`.
-//! `script` runs the user's commands, and `by_hand` keeps them from overwriting a person's changes. It shares the
-//! scans of `crate::fingerprint`. `report` has the findings, the alert and the metric, and `mirror` informs the mirror.
+//! `script` runs the user's commands, and `by_hand` keeps them from overwriting a person's changes.
+//! `report` has the findings, the alert and the metric, and `mirror` informs the mirror.
 //!
 //! A backup has only the installed version. A recovered node begins a new history with it.
 
@@ -43,7 +43,6 @@ use basic_agent_types::deploy::{Deployment, DeploymentList};
 use basic_membership::{Cluster, Member};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tracing::debug;
 
 use self::by_hand::ChangesByHand;
 use self::driver::Coordination;
@@ -90,7 +89,7 @@ pub struct Deployments {
     problem: Mutex<Option<String>>,
     /// The last lines of this node's last script, if that has failed.
     output: Mutex<Vec<String>>,
-    pub(crate) scans: Arc<Scans>,
+    scans: Arc<Scans>,
     by_hand: ChangesByHand,
 }
 
@@ -180,12 +179,9 @@ impl Deployments {
         self.active().is_some()
     }
 
-    /// Compares this node's files with those that its last update has left. The result becomes a finding.
-    pub(crate) async fn look_for_changes(&self, age_max: Duration) {
-        // The check before a deployment reports this error.
-        if let Err(error) = self.by_hand.look(age_max).await {
-            debug!(%error, "cannot look for changes by hand");
-        }
+    /// Keeps comparing this node's files with those that its last update has left. Never returns.
+    pub async fn watch_changes_by_hand(self: Arc<Self>) {
+        self.by_hand.keep_looking().await;
     }
 
     fn active(&self) -> Option<Deployment> {

@@ -412,7 +412,7 @@ impl Proofs {
     }
 
     async fn host_facts(&self, settings: &Config) -> Result<HostFacts, String> {
-        let site_files = self.parts.site.digests_now().await.into_keys().collect();
+        let site_files = self.parts.site.site_files().await.into_iter().collect();
         let facts = HostFacts::gather(settings, site_files).await;
         facts.map_err(|error| format!("a command cannot be run as the app: {error}"))
     }

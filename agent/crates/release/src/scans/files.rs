@@ -14,21 +14,21 @@ use basic_os::host::names;
 use basic_os::host::signals::Validity;
 use basic_os::paths;
 
-/// The walk ends after this many entries. It is in order, so that all hosts leave out the same files.
+/// The walk ends after this many entries. It is in order, so that each scan leaves out the same files.
 const ENTRIES_MAX: usize = 50_000;
-/// Directories of build products, which differ from host to host.
+/// Directories of build products, which nobody edits.
 const BUILD_DIRECTORIES: [&str; 4] = [".next", ".bundle", "build", "target"];
 /// Lists of dependencies. They stand for the installed packages, which are not read.
 const MANIFESTS: [&str; 4] = ["Gemfile", "package.json", "composer.json", "go.sum"];
 
-/// Templates and other further sources. They are kept apart, because a fingerprint gives them names of their own.
-const FURTHER_EXTENSIONS: [&str; 14] = [
+/// Templates and other sources that are not run themselves.
+const TEMPLATE_EXTENSIONS: [&str; 14] = [
     "ejs", "hbs", "htm", "j2", "jinja", "jinja2", "less", "phtml", "scss", "sql", "svelte", "tpl",
     "twig", "vue",
 ];
 
 /// The hash of each file. A file in the app's directory has a relative name, since that directory may differ.
-pub(crate) type Hashes = BTreeMap<String, blake3::Hash>;
+pub(super) type Hashes = BTreeMap<String, blake3::Hash>;
 
 /// Where the app's files are.
 #[derive(Clone, Debug, Default)]
@@ -222,7 +222,7 @@ pub(super) fn exempted(settings: &Config, validity: &mut Validity) -> Vec<PathBu
             .values()
             .map(move |directory| directory.join(name))
     });
-    let files = files.filter(|file| is_wanted(file) || is_further(file));
+    let files = files.filter(|file| is_wanted(file));
     let files = files
         .inspect(|file| validity.follow_path(file))
         .filter(|file| file.is_file());
@@ -237,7 +237,7 @@ fn walk(
     found: &mut BTreeMap<PathBuf, PathBuf>,
     validity: &mut Validity,
 ) {
-    validity.follow_entries(directory, |name| is_wanted(name) || is_further(name));
+    validity.follow_entries(directory, is_wanted);
     let mut entries = Vec::from_iter(
         paths::read_dir(directory)
             .into_iter()
@@ -260,7 +260,7 @@ fn walk(
             continue;
         } else if kind.is_dir() && !is_skipped(&path) {
             walk(places, &path, &name, budget, found, validity);
-        } else if !kind.is_dir() && (is_wanted(&path) || is_further(&path)) && path.is_file() {
+        } else if !kind.is_dir() && is_wanted(&path) && path.is_file() {
             if kind.is_symlink() {
                 validity.follow_path(&path);
             }
@@ -277,15 +277,6 @@ fn is_skipped(directory: &Path) -> bool {
         || names::is_disposable_directory(directory)
 }
 
-/// Whether it has one of [`FURTHER_EXTENSIONS`].
-pub(super) fn is_further(file: &Path) -> bool {
-    (file.extension()).is_some_and(|found| {
-        FURTHER_EXTENSIONS
-            .iter()
-            .any(|extension| found == *extension)
-    })
-}
-
 fn is_wanted(file: &Path) -> bool {
     let name = names::file_name(file);
     let is_manifest = MANIFESTS.contains(&name)
@@ -295,7 +286,9 @@ fn is_wanted(file: &Path) -> bool {
     // A delivery of a shared file keeps hidden copies.
     let suffixes = [".previous", ".original", ".edited"];
     let is_copy = name.starts_with("..") || suffixes.iter().any(|suffix| name.ends_with(suffix));
-    (names::is_code(file) || names::is_edited(file) || is_manifest)
+    let extension = file.extension().unwrap_or_default();
+    let is_template = TEMPLATE_EXTENSIONS.iter().any(|known| extension == *known);
+    (names::is_code(file) || names::is_edited(file) || is_manifest || is_template)
         && !names::is_disposable_file(file)
         && !is_copy
 }

@@ -1,16 +1,13 @@
-//! The scans of this node's code, which the comparison between nodes and the deployments share.
+//! The scans of this node's code, by which a deployment finds what a person has changed.
 //!
-//! - `files`: finds and hashes the app's code and settings files.
-//! - `images`: the images of a Compose project.
-//! - `tasks`: the names of the jobs and services, and the systemd units.
+//! `files` finds and hashes the app's code and settings files, and `project` adds those of a Compose project.
 
-pub(crate) mod files;
-mod images;
-pub(crate) mod tasks;
+mod files;
+mod project;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,12 +19,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
-use self::files::{Hashes, Places, Scanner, exempted, is_further};
-use self::images::Images;
-use self::tasks::Tasks;
+use self::files::{Hashes, Places, Scanner, exempted};
 
-/// While files keep changing, a scan is reused for `IDLE_RATIO` times as long as it took, within these limits. With the
-/// upper one, two comparisons still fit into a minute.
+/// While files keep changing, a scan is reused for `IDLE_RATIO` times as long as it took, within these limits.
 const REUSE_MIN: Duration = Duration::from_secs(5);
 const REUSE_MAX: Duration = Duration::from_secs(30);
 const IDLE_RATIO: u32 = 100;
@@ -45,13 +39,8 @@ pub(crate) struct Scans {
 #[derive(Default)]
 pub(crate) struct Scan {
     /// The app's directory, in which the relative names are.
-    pub(crate) directory: PathBuf,
-    /// Those of the files, and of a Compose project's images.
-    pub(crate) hashes: Hashes,
-    /// Those of the further sources, and of the code in replicated directories.
-    pub(crate) further: Hashes,
-    /// The replicated directories, with their links resolved.
-    pub(crate) replicated: Vec<PathBuf>,
+    directory: PathBuf,
+    hashes: Hashes,
     /// The files that are known to hold the app's settings.
     pub(crate) settings: BTreeSet<PathBuf>,
 }
@@ -68,7 +57,7 @@ struct Last {
     scan: Arc<Scan>,
     ended: Instant,
     files: Validity,
-    images: Images,
+    of_project: Vec<PathBuf>,
     settings: watch::Receiver<Loaded>,
 }
 
@@ -134,14 +123,14 @@ impl Scans {
                 None => UnitFacts::default(),
             });
         }
-        let images = match &self.compose {
-            Some(compose) => Images::of(compose, loaded.config.mirror).await?,
-            None => Images::default(),
+        let of_project = match &self.compose {
+            Some(compose) => project::places(&*compose.project().await?, &compose.config.directory),
+            None => Vec::new(),
         };
         if let Some(last) = &state.last
             && !age.is_zero()
             && unit.is_none()
-            && last.images == images
+            && last.of_project == of_project
             && last.files.lasts()
         {
             return Ok(last.scan.clone());
@@ -163,33 +152,20 @@ impl Scans {
             let mut places = places.clone();
             places.exclude_adopted(settings);
             let mut files = Validity::begin(Duration::ZERO);
-            Tasks::of(&loaded).follow(&mut files);
-            places.others.extend_from_slice(&images.places);
+            places.others.extend_from_slice(&of_project);
             places.exempted = exempted(settings, &mut files);
-            let mut hashes = state.scanner.scan(&places, &mut files);
+            let hashes = state.scanner.scan(&places, &mut files);
             *cost.lock() = state.scanner.cost;
-            let directory = places.directory.unwrap_or_default();
-            let home = directory.canonicalize().unwrap_or_default();
-            let is_apart = |name: &String| {
-                is_further(name.as_ref()) || places.exempted.contains(&home.join(name))
-            };
-            let further = hashes.extract_if(.., |name, _| is_apart(name)).collect();
-            let replicated = settings.directories.paths.values();
-            images.add_to(&mut hashes, &directory, &settings.node.data_dir);
             let scan = Arc::new(Scan {
-                directory,
+                directory: places.directory.unwrap_or_default(),
                 hashes,
-                further,
-                replicated: replicated
-                    .filter_map(|directory| directory.canonicalize().ok())
-                    .collect(),
                 settings: places.settings,
             });
             state.last = Some(Last {
                 scan: scan.clone(),
                 ended: Instant::now(),
                 files,
-                images,
+                of_project,
                 settings: reloads,
             });
             scan
@@ -201,12 +177,7 @@ impl Scans {
 impl Scan {
     /// The files with their paths on this host.
     pub(crate) fn files(&self) -> impl Iterator<Item = (PathBuf, &blake3::Hash)> {
-        let files = self
-            .hashes
-            .iter()
-            .filter(|(name, _)| !Path::new(name).starts_with(images::DIRECTORY));
-        files
-            .chain(&self.further)
-            .map(|(name, hash)| (self.directory.join(name), hash))
+        let files = self.hashes.iter();
+        files.map(|(name, hash)| (self.directory.join(name), hash))
     }
 }

@@ -3,6 +3,7 @@
 use std::io;
 
 use basic_agent_mirror::comparison::{self, Description, DifferenceKind, Item};
+use basic_agent_mirror::system::apt;
 
 use crate::error::Result;
 use crate::plan::{Origin, Request};
@@ -12,6 +13,14 @@ pub(super) fn show(request: &Request, output: &mut dyn Operator) -> Result<()> {
     let (Some(contact), Origin::Cluster(choices)) = (&request.contact, &request.origin) else {
         return Ok(());
     };
+    let settings = crate::configure::edits::parse(&choices.settings)?;
+    let mirror = settings
+        .get("app")
+        .and_then(|app| app.get("mirror")?.as_bool());
+    // The mirror brings what is missing.
+    if mirror == Some(true) && request.is_service && apt::is_present() {
+        return Ok(());
+    }
     let dismissed = dismissed(&choices.settings)?;
     let compared =
         block_on(comparison::ask(&contact.connector, contact.address))?.and_then(|theirs| {

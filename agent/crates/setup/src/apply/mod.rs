@@ -77,7 +77,7 @@ pub fn prepare(
     let (located, facts) = snapshot::take(|| plan::public::locate_app(&mut request));
     snapshot::judge(&facts, &|it| request.dismisses(it)).and(located)?;
     host_differences::show(&request, output)?;
-    let (planned, facts) = snapshot::take(|| make_plan(&request, output));
+    let (planned, facts) = snapshot::take(|| make_plan(&request));
     let warning = snapshot::judge(&facts, &|it| request.dismisses(it))?;
     drop(facts);
     let Planned {
@@ -154,12 +154,12 @@ pub fn prepare(
     Ok((node, chores))
 }
 
-fn make_plan(request: &Request, output: &mut dyn Operator) -> Result<Planned> {
+fn make_plan(request: &Request) -> Result<Planned> {
     let (mut plan, mut node) = plan::decide(request)?;
     let mut obstacles = std::mem::take(&mut plan.obstacles);
     let is_whole = obstacles.is_empty();
     if is_whole {
-        node = plan::inventory::review(request, &mut plan, node, output)?;
+        plan::inventory::review(request, &mut plan, &node)?;
     }
     let present = node.settings.clone();
     if is_whole {

@@ -157,7 +157,7 @@ impl Sequence {
     ) {
         self.add(
             Stage::Agent,
-            service.files.freeze.iter().map(|it| it.step(facts)),
+            service.files.barriers().map(|it| it.step(facts)),
         );
         let data = Step::Task(Task::ManageData(service.data.clone()));
         self.add(Stage::Agent, [data, Step::EnableAgent(EnableAgent)]);

@@ -48,6 +48,7 @@ fn plain_site() -> Site {
             ..HostFile::new(DROP_IN, "[Service]", "")
         },
         freeze: None,
+        gate: None,
     };
     let intent = Intent {
         is_first: true,

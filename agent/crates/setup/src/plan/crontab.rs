@@ -1,4 +1,4 @@
-//! Turns the app's crontab lines into jobs.
+//! Turns the app's crontab lines into jobs, on a host whose crontabs the mirror cannot copy, such as one without apt.
 
 use std::path::Path;
 
@@ -8,14 +8,13 @@ use basic_agent_mirror::inspect::cron_environment::PamEnvironment;
 use basic_agent_mirror::inspect::crontab::{Daemon, Line, Task, all, is_cronie};
 use basic_agent_mirror::inspect::marks::{Evidence, Marks, dumps_database, runs_in_project};
 use basic_agent_mirror::inspect::unmanaged::{ADVICE_FOR_LINE, IN_PROJECT};
-use basic_agent_mirror::system::cron;
 use basic_os::host::files::PathFacts as _;
 use basic_os::host::names::file_name;
 use basic_os::host::system;
 use toml_edit::{Array, Item, Table, value};
 
 use super::decisions::{Plan, as_text};
-use super::{Request, Result, launch, refuse};
+use super::{Request, Result, launch, mirror, refuse};
 
 /// `init`: makes a job of each line that is certainly the app's, and names those that may be.
 pub(super) fn decide(
@@ -24,12 +23,13 @@ pub(super) fn decide(
     marks: &Marks,
     lines: &[Line],
 ) -> Result<()> {
-    let is_mirrored = is_mirrored(plan, request);
+    if mirror::takes_crontabs(plan, request) {
+        return Ok(());
+    }
     for line in lines.iter().filter(|it| !request.dismisses(&it.file)) {
         let why = match marks.weigh_line(line) {
-            Some(Evidence::Certain(why)) if !is_mirrored || line.task.is_ok() => why,
-            _ if is_mirrored => continue,
-            Some(Evidence::Certain(why) | Evidence::Possible(why)) => {
+            Some(Evidence::Certain(why)) => why,
+            Some(Evidence::Possible(why)) => {
                 leave(
                     plan,
                     line,
@@ -100,7 +100,7 @@ pub(super) fn follow(
                 "as in the cluster",
             );
             plan.crontab.push(line.clone());
-        } else if marks.weigh_line(line).is_some() && !cron::has_gate() {
+        } else if marks.weigh_line(line).is_some() && !mirror::takes_crontabs(plan, request) {
             leave(plan, line, "the cluster has no such job");
         }
     }
@@ -109,7 +109,7 @@ pub(super) fn follow(
 
 /// Names the lines that use a Compose project. They may also update or restart it, so none becomes a job by itself.
 pub(super) fn note_project(plan: &mut Plan, request: &Request, project: &ComposeConfig) {
-    if is_mirrored(plan, request) {
+    if mirror::takes_crontabs(plan, request) {
         return;
     }
     for line in all().iter().filter(|it| !request.dismisses(&it.file)) {
@@ -119,30 +119,6 @@ pub(super) fn note_project(plan: &mut Plan, request: &Request, project: &Compose
             note_dump(plan, line);
         }
     }
-}
-
-/// Whether the mirror will copy the crontabs, and let only the writer run their lines. The plan says what it copies.
-fn is_mirrored(plan: &mut Plan, request: &Request) -> bool {
-    if request.value("app.mirror") != Some("true") || request.value("app.run_on") != Some("writer")
-    {
-        return false;
-    }
-    plan.found(
-        "mirror",
-        "the whole server, with its packages, and its logins with their passwords and keys",
-        "a new host keeps its own name, network, kernel and logins",
-    );
-    if cron::is_supported() {
-        plan.found(
-            "cron",
-            "the lines of all crontabs, on the writer",
-            format!(
-                "a line in {} will ask the agent before each command",
-                cron::PAM_FILE
-            ),
-        );
-    }
-    cron::is_supported()
 }
 
 /// A dump works on any node, through the relay. Its files are of use only where the operator expects them.

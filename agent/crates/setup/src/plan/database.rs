@@ -49,7 +49,7 @@ fn detect(plan: &mut Plan, request: &Request, observed: &Observed) -> Result<()>
             .value("database.topology")
             .is_none_or(|topology| topology == "primary");
     // SQLite files beside a server are replicated with their directories, if only the writer can write them.
-    let can_have_files = can_have_several && request.value("app.run_on") == Some("writer");
+    let can_have_files = can_have_several && plan.get("app", "run_on") == Some("writer");
     let has_both = !used.is_empty() && !files.databases.is_empty();
     if used.len() > 1 && !can_have_several || has_both && !can_have_files {
         let servers = used

@@ -16,6 +16,7 @@ use basic_agent_mirror::inspect::service::Server;
 use basic_database_types::DatabaseUrl;
 use basic_os::host::files::{PathFacts as _, secret_text};
 use basic_os::host::names::file_name;
+use basic_os::host::units::is_user_manager;
 use basic_os::host::{sockets, system};
 use toml_edit::{DocumentMut, InlineTable, Item};
 
@@ -112,6 +113,12 @@ fn follow_app(plan: &mut Plan, request: &Request, choices: &Choices) -> Result<P
             .value("app.probe_host")
             .or(plan.get("app", "probe_host")),
     );
+    // The unit of a user's own systemd is named after a number, which may differ between the hosts.
+    if plan.get("app", "unit").is_some_and(is_user_manager)
+        && let Some(account) = plan.get("app", "user").and_then(Account::find)
+    {
+        plan.set("app", "unit", format!("user@{}.service", account.user));
+    }
     let unit = request.unit(plan.get("app", "unit").filter(|unit| units::exists(unit)));
     let observed = match Observed::of(&client, unit.as_deref(), &plan.scans) {
         Ok(observed) => Some(observed),

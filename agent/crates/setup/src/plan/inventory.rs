@@ -1,11 +1,9 @@
-//! Shows the places that the planned settings do not replicate, and asks about the open ones.
+//! Shows the places that the planned settings do not replicate.
 
 use std::collections::BTreeMap;
-use std::io::{IsTerminal as _, stdin};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use basic_agent_config::directory_name;
 use basic_agent_mirror::coverage::{Inspector, is_dismissed};
 use basic_agent_mirror::inspect::app::Hidden;
 use basic_agent_mirror::inventory::scan::Scan;
@@ -13,19 +11,15 @@ use basic_agent_mirror::inventory::{self, Adoption, Inventory};
 use basic_agent_mirror::system::apt;
 use basic_agent_types::finding::Finding;
 use basic_agent_types::inspection::{InventoryClass as Class, InventoryEntry as Entry};
-use basic_os::host::files::PathFacts as _;
 use parking_lot::Mutex;
-use toml_edit::{Array, InlineTable};
 
-use super::decisions::{Plan, as_text};
-use super::{Origin, Request, Result, node_of};
-use crate::configure::edits;
+use super::decisions::Plan;
+use super::{Origin, Request, Result};
 use crate::node::NewNode;
-use crate::{Operator, shown};
 
 /// The places that one line of the plan names.
 const LISTED_MAX: usize = 12;
-/// The open places that the plan shows and asks about. `status` has the others.
+/// The open places that the plan shows. `status` has the others.
 const OPEN_MAX: usize = 20;
 
 /// The inventory of a node that is yet to be set up.
@@ -40,24 +34,9 @@ struct Preview {
     shared_account: Option<String>,
 }
 
-/// Adds the inventory to the plan. Returns the node again, because the operator's replies may have changed its settings.
-pub(crate) fn review(
-    request: &Request,
-    plan: &mut Plan,
-    mut node: NewNode,
-    output: &mut dyn Operator,
-) -> Result<NewNode> {
-    let mut preview = Preview::of(plan, &node);
-    // A flag would override the replies.
-    let may_ask = matches!(request.origin, Origin::App)
-        && !request.is_confirmed
-        && stdin().is_terminal()
-        && !request.has("app.directories")
-        && !request.has("app.dismiss");
-    if may_ask && ask(plan, &preview.findings, output)? {
-        node = node_of(request, plan)?;
-        preview = Preview::of(plan, &node);
-    }
+/// Adds the inventory to the plan.
+pub(crate) fn review(request: &Request, plan: &mut Plan, node: &NewNode) -> Result<()> {
+    let preview = Preview::of(plan, node);
     // The set-up restarts the app, after which the age of a file no longer tells. Another host's files are set aside.
     if matches!(request.origin, Origin::App) {
         let file = preview.inventory.lock().to_file();
@@ -66,7 +45,7 @@ pub(crate) fn review(
     }
     plan.listeners.clone_from(&preview.listeners);
     list(request, plan, preview);
-    Ok(node)
+    Ok(())
 }
 
 /// Like [`review`], for a plan that is only shown.
@@ -146,54 +125,6 @@ impl Preview {
             shared_account: shared.map(|it| it.name),
         }
     }
-}
-
-/// Asks about each open directory. Returns whether the settings have changed.
-fn ask(plan: &mut Plan, findings: &[Finding], output: &mut dyn Operator) -> Result<bool> {
-    let mut is_changed = false;
-    for finding in findings.iter().take(OPEN_MAX) {
-        let subject = finding.subject.as_deref().unwrap_or_default();
-        let path = Path::new(subject);
-        if !path.is_absolute()
-            || !path.is_directory()
-            || edits::directories(&plan.settings)
-                .iter()
-                .any(|(_, it)| path.starts_with(it))
-        {
-            continue;
-        }
-        let question = format!(
-            "No setting covers {}, and {}.\nType r to replicate it, d to leave it on this host for good, or nothing to decide later:",
-            shown(subject),
-            shown(&finding.evidence)
-        );
-        match &*output.ask(&question) {
-            "r" => replicate(plan, path)?,
-            "d" => dismiss(plan, subject),
-            _ => continue,
-        }
-        is_changed = true;
-    }
-    Ok(is_changed)
-}
-
-fn replicate(plan: &mut Plan, path: &Path) -> Result<()> {
-    let mut named = InlineTable::from_iter(edits::directories(&plan.settings));
-    let name = directory_name(as_text(path)?, |name| named.contains_key(name));
-    named.insert(name.unwrap_or_default(), as_text(path)?.into());
-    plan.set("app", "directories", named);
-    plan.found("directory", path.display(), "as you have replied");
-    Ok(())
-}
-
-fn dismiss(plan: &mut Plan, subject: &str) {
-    let known = plan
-        .table("app")
-        .get("dismiss")
-        .and_then(|it| it.as_array());
-    let mut list = known.cloned().unwrap_or_else(Array::new);
-    list.push(subject);
-    plan.set("app", "dismiss", list);
 }
 
 /// One line for each reason.

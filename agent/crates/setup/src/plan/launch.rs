@@ -9,6 +9,7 @@ use basic_agent_mirror::inspect::account::Account;
 use basic_agent_mirror::inspect::app::App;
 use basic_os::host::files::PathFacts as _;
 use basic_os::host::process::Process;
+use basic_os::host::units::is_user_manager;
 use basic_os::host::{names, system};
 use toml_edit::Array;
 
@@ -91,9 +92,24 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
     }
     let is_shared = above(&SESSIONS).is_some();
     let own_unit = unit_of(main).filter(|_| !is_shared && !request.has("app.command"));
+    let own_unit = own_unit.filter(|unit| request.is_service || !is_user_manager(unit));
     if let Some(unit) = request.unit(None).or(own_unit) {
+        if Process::current()
+            .and_then(|own| own.user_manager())
+            .as_ref()
+            == Some(&unit)
+        {
+            let what = format!("this command runs in {unit}, which it would stop with the app");
+            return Err(refuse(
+                what,
+                "run it directly in an SSH session, without tmux or a desktop",
+            ));
+        }
         plan.set("app", "unit", &unit);
         let why = match above(&SUPERVISORS) {
+            _ if is_user_manager(&unit) => {
+                "it runs the user's own systemd, whose units all move with the app".to_owned()
+            }
             Some(supervisor) => {
                 format!("it runs {supervisor}, whose programs all move with the app")
             }
@@ -122,7 +138,7 @@ pub(super) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
         let what = format!("the agent cannot stop {unit}, which is a user's own unit");
         return Err(refuse(
             what,
-            "give the app a unit of the system, or disable that one and start the app by hand",
+            "give --service, or disable that unit and start the app by hand",
         ));
     }
     if !request.has("app.command") {

@@ -8,7 +8,8 @@
 //! - `follow`: for `join` and `init --recover`, fits the cluster's settings to this host instead.
 //! - `added_server`: a further server that `configure` adds to a running cluster.
 //! - `public`: adds the site's own addresses and its web server.
-//! - `inventory`: shows what those settings leave out, and asks about the open places.
+//! - `inventory`: shows what those settings leave out.
+//! - `mirror`: turns the mirror on, and says what it copies.
 //! - [`snapshot`]: all of these read the host only through the facts of `basic_os::host`, which it collects.
 //! - `decisions`: what was decided, and why.
 
@@ -28,6 +29,7 @@ pub(crate) mod health;
 pub(crate) mod inventory;
 pub(crate) mod launch;
 mod listen;
+mod mirror;
 mod observe;
 pub(crate) mod public;
 mod recipe;
@@ -98,7 +100,10 @@ pub(crate) fn decide(request: &Request) -> Result<(Plan, NewNode)> {
     if let Some(kept) = &request.kept {
         kept.merge_into(&mut plan)?;
     }
-    let node = node_of(request, &mut plan)?;
+    let mut node = node_of(request, &mut plan)?;
+    if mirror::decide(&mut plan, request, &node) {
+        node = node_of(request, &mut plan)?;
+    }
     if node.settings.compose.is_some() && matches!(request.origin, Origin::App) {
         plan.attempt(|_| check_project(&node));
     }

@@ -90,7 +90,7 @@ pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
         Vec::from_iter((observed.servers.iter()).filter(|it| it.service == Service::Redis));
     if let [server] = running[..]
         && used.is_empty()
-        && request.value("app.mirror") == Some("true")
+        && super::mirror::is_expected(plan, request)
     {
         let is_local = |address: &&Address| match address {
             Address::Ip(address) => address.ip().is_loopback(),

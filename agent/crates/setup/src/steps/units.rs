@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use basic_os::atomic::directory_of;
+use basic_os::host::units::is_user_manager;
 use serde::{Deserialize, Serialize};
 
 use super::{Action, Reason, Role, Task};
@@ -368,6 +369,9 @@ fn confirm(host: &mut dyn Host, verb: Verb, units: &[&str]) -> Result<()> {
 
 /// A unit that starts this one at boot, although this one is not enabled.
 fn starter_of(host: &mut dyn Host, name: &str) -> Result<Option<String>> {
+    if is_user_manager(name) {
+        return Ok(Some("systemd-logind.service".to_owned()));
+    }
     let unit = host.unit(name)?;
     for name in unit.wanted_by.into_iter().chain(unit.required_by) {
         let other = host.unit(&name)?;

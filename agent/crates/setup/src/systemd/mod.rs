@@ -14,3 +14,4 @@ pub(crate) mod trial;
 pub mod update;
 
 pub(crate) use basic_os::host::units;
+mod user_manager;

@@ -13,6 +13,7 @@ use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
 use super::host_file::HostFile;
+use super::user_manager;
 use super::{failure, installation, server_package};
 use crate::apply::facts::Facts;
 use crate::host::Work;
@@ -93,6 +94,8 @@ pub(crate) struct ServiceFiles {
     pub(crate) drop_in: HostFile,
     /// This keeps the server's own unit from starting.
     pub(crate) freeze: Option<HostFile>,
+    /// This keeps the app's unit from starting on a standby, if that cannot be disabled.
+    pub(crate) gate: Option<HostFile>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -248,6 +251,7 @@ impl Service {
         }
         let mut early = installation::missing()?;
         early.extend(server_package::apparmor_rules(settings)?);
+        early.extend(user_manager::files(settings)?);
         let files = ServiceFiles {
             needs_account: user == USER_DEFAULT,
             early,
@@ -256,6 +260,7 @@ impl Service {
                 ..HostFile::new(DROP_IN, drop_in, "which fits the agent's unit to this host")
             },
             freeze: server_package::freeze(settings)?,
+            gate: user_manager::gate(settings)?,
         };
         Ok(Self {
             user,
@@ -275,7 +280,7 @@ impl Service {
         let facts = Facts::of_files(&mut RealHost::default(), self.files.all())?;
         let mut steps = self.files.early_steps(&facts);
         steps.push(Step::Task(Task::HandOverFiles));
-        steps.extend(self.files.freeze.iter().map(|it| it.step(&facts)));
+        steps.extend(self.files.barriers().map(|it| it.step(&facts)));
         let entries = Vec::from_iter(steps.into_iter().map(|it| it.at(Stage::Preparation)));
         let work = Work {
             service: Some(self),
@@ -339,7 +344,15 @@ impl Service {
 
 impl ServiceFiles {
     pub(crate) fn all(&self) -> impl Iterator<Item = &HostFile> {
-        self.early.iter().chain([&self.drop_in]).chain(&self.freeze)
+        self.early
+            .iter()
+            .chain([&self.drop_in])
+            .chain(self.barriers())
+    }
+
+    /// The files that keep other units from starting. They are written last, and removed first.
+    pub(crate) fn barriers(&self) -> impl Iterator<Item = &HostFile> {
+        self.freeze.iter().chain(&self.gate)
     }
 
     /// The steps that change nothing for a running app or server.

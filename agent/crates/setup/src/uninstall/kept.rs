@@ -126,6 +126,8 @@ impl Kept {
                 .is_none()
                 .then(|| flag("--database", "none")),
         );
+        let is_declined = item("app", "mirror").and_then(|it| it.as_bool()) == Some(false);
+        flags.extend(is_declined.then(|| flag(SET, "app.mirror=false")));
         // A Redis server that was a store must be found anew. A store has the name of its program.
         let stores = self.0.get("stores").and_then(|it| it.as_table_like());
         let mut names = stores.into_iter().flat_map(|it| it.iter());

@@ -6,10 +6,10 @@ mod keeper;
 mod network;
 mod server;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -130,15 +130,10 @@ impl SiteWatch {
         let _ = spawn_blocking(move || server.refresh()).await;
     }
 
-    /// The hash of each file that defines one of the app's sites.
-    pub fn digests(&self) -> BTreeMap<PathBuf, blake3::Hash> {
-        self.parts.server.digests()
-    }
-
-    /// Like [`SiteWatch::digests`], with the changes of the last seconds.
-    pub async fn digests_now(&self) -> BTreeMap<PathBuf, blake3::Hash> {
+    /// The files that define the app's sites now.
+    pub async fn site_files(&self) -> BTreeSet<PathBuf> {
         self.refresh().await;
-        self.digests()
+        self.parts.server.site_files()
     }
 
     /// The files to which the web server logs its requests.
@@ -149,14 +144,6 @@ impl SiteWatch {
             .iter()
             .flat_map(|server| server.access_logs())
             .collect()
-    }
-
-    /// Whether a path is in the web server's directory.
-    pub fn is_configuration(&self, path: &Path) -> bool {
-        self.parts
-            .server
-            .configuration()
-            .is_some_and(|configuration| path.starts_with(configuration.server.root()))
     }
 
     /// The ports at which clients reach the app on this host.

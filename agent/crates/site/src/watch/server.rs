@@ -3,7 +3,7 @@
 //! The maintenance page gets the certificates that the files name, and a renewed one makes the server reload. A copy of
 //! the files in the data directory is for the hosts that join, and for the backups.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -229,22 +229,16 @@ impl ServerWatch {
         self.seen.lock().configuration.clone()
     }
 
-    pub(super) fn digests(&self) -> BTreeMap<PathBuf, blake3::Hash> {
+    pub(super) fn site_files(&self) -> BTreeSet<PathBuf> {
         let is_taken = self.settings.public.server.is_some();
         let of_app = |configuration: Arc<Configuration>| {
             let sites = configuration
                 .sites
                 .iter()
                 .filter(|hosted| is_taken || leads_to_app(hosted, &self.settings));
-            let digest = |file: &PathBuf| {
-                Some((
-                    file.clone(),
-                    blake3::hash(configuration.read.files.get(file)?.text.as_bytes()),
-                ))
-            };
-            sites.filter_map(|hosted| digest(&hosted.file)).collect()
+            sites.map(|hosted| hosted.file.clone()).collect()
         };
-        self.configuration().map_or_else(BTreeMap::new, of_app)
+        self.configuration().map_or_else(BTreeSet::new, of_app)
     }
 
     pub(super) fn finding(&self, node: &str) -> Option<Finding> {
