@@ -96,7 +96,7 @@ pub enum Error {
     UnknownSnapshot,
     #[error("{node} lacks the writer's last snapshot: {cause}")]
     Behind { node: String, cause: String },
-    #[error("{process}, which cron or a timer has started, still runs, and would lose any further commits to {}", database.display())]
+    #[error("{process}, which cron or a timer has started, still runs, and would lose its further commits to {}", database.display())]
     CommandWrites { process: String, database: PathBuf },
     #[error("no standby has caught up with {} yet, which the app has begun to write to", .0.display())]
     Adopting(PathBuf),
