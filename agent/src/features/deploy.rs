@@ -5,6 +5,7 @@ use std::sync::Arc;
 use basic_agent_api::Features;
 use basic_agent_app::error_rate::ErrorRate;
 use basic_agent_cluster::tasks::Tasks;
+use basic_agent_mirror::node::Mirror;
 use basic_agent_release::proof::Proofs;
 
 use super::Context;
@@ -12,6 +13,7 @@ use super::Context;
 pub(super) fn start(
     context: &Context<'_>,
     proofs: Arc<Proofs>,
+    mirror: Option<Arc<Mirror>>,
     tasks: &mut Tasks,
     features: &mut Features,
 ) {
@@ -20,7 +22,7 @@ pub(super) fn start(
     } = *context;
     features
         .routes
-        .push(basic_agent_api::deploy::routes(deployments.clone()));
+        .push(basic_agent_api::deploy::routes(deployments.clone(), mirror));
     if context.settings.node.is_witness() {
         return;
     }

@@ -95,8 +95,9 @@ pub(crate) async fn start(
     let hosts = mirror::start(context, tasks, &mut features);
     let backups = autopilot::start(context, hosts.clone(), tasks, &mut features);
     let inspections = inspection::start(context, hosts.as_ref(), tasks, &mut features);
+    let mirror = hosts.as_ref().map(|hosts| hosts.mirror.clone());
     let proofs = public::start(context, &inspections, hosts, tasks, &mut features).await;
-    deploy::start(context, proofs, tasks, &mut features);
+    deploy::start(context, proofs, mirror, tasks, &mut features);
     directories::start(context, tasks, &mut features)?;
     restores::start(context, tasks, &mut features)?;
     setup::start(context, tasks, &mut features)?;

@@ -6,7 +6,7 @@ from harness.steps.systemd import is_active, report, set_up, wait_writer
 from harness.support import wait
 from mirror import scribe
 from mirror.database_servers import MARIADB, POSTGRES, use_usual_unit
-from mirror.servers import STORAGE, apt, findings, setup, wait_settled
+from mirror.servers import STORAGE, apt, findings, install_local_package, setup, wait_settled
 
 # `setup` takes a unit of the app's user for a part of the app, so this one runs as root.
 OTHER_SERVICE = scribe.WORKER.replace("User=shop\n", "")
@@ -38,6 +38,11 @@ PIDFile=/home/shop/daemon.pid
 ExecStart=/usr/local/bin/supervisord
 [Install]
 WantedBy=multi-user.target
+"""
+WIKI = """<?php
+$database = new PDO('sqlite:/var/www/wiki/wiki.db');
+$database->exec("create table if not exists visits (n); insert into visits values (1)");
+echo $database->query('select count(*) from visits')->fetchColumn();
 """
 USERS_UNIT = """[Service]
 WorkingDirectory=%h/shop
@@ -180,6 +185,81 @@ def test_a_later_redis_is_reported_and_a_service_outlives_the_agent(hosts):
     first.sh("basic-agent uninstall --yes")
     wait(is_active, first, "worker")
     first.sh("! systemctl cat worker | grep basic-agent")
+
+
+@pytest.mark.parametrize("keys", [0, 3])
+def test_the_advice_about_a_later_redis_lets_it_survive_a_failover(hosts, keys):
+    # The source is not the node that a tie would choose.
+    second, third, first = everything = hosts(3)
+    scribe.install(first)
+    scribe.cluster([first, second, third], "--database none --set redis.url=none")
+    wait_settled(everything)
+    second.sh("""systemctl start redis-server; redis-cli mset a 1 b 2 c 3 d 4 e 5
+        redis-cli save; systemctl stop redis-server""")
+    first.sh("echo requirepass walnut >>/etc/redis/redis.conf; systemctl start redis-server")
+    redis = "redis-cli -e --no-auth-warning -a walnut"
+    for number in range(keys):
+        first.sh(f"{redis} set cart{number} full")
+    advice = "configure --add-database 127.0.0.1:6379"
+    wait(lambda: advice in findings(first, "state-not-replicated"))
+    wait(third.sh, "grep walnut /etc/redis/redis.conf")
+    wait(second.sh, "grep walnut /etc/redis/redis.conf")
+    print(first.sh(f"basic-agent {advice} --yes 2>&1"))
+    assert "has that Redis already" in first.sh(f"basic-agent {advice} --yes 2>&1")
+    first.sh(f"{redis} set last order")
+    second.sh("test -s /var/lib/redis.saved-*/dump.rdb")
+    wait_settled(everything)
+
+    first.destroy()
+    writer = wait_writer([second, third], "shop")
+    found = wait(writer.sh, f"{redis} keys '*'").split()
+    assert sorted(found) == [*(f"cart{number}" for number in range(keys)), "last"]
+
+
+def test_a_packages_service_that_is_enabled_later_moves_with_its_sqlite_file(hosts):
+    first, second = both = hosts(2)
+    scribe.install(first)
+    scribe.cluster(both)
+    wait_settled(both)
+    # At port 80 it would be the site's own web server.
+    first.write("/etc/apache2/ports.conf", "Listen 127.0.0.1:8081\n")
+    apt(first, "-o Dpkg::Options::=--force-confold install apache2 libapache2-mod-php php-sqlite3")
+    first.write("/var/www/html/index.php", WIKI)
+    first.sh("""rm /var/www/html/index.html; install -d -o www-data /var/www/wiki
+        systemctl enable apache2; systemctl restart apache2""")
+    visit = "curl -fsS http://127.0.0.1:8081/"
+    wait(lambda: first.sh(visit) and "/var/www/wiki" in scribe.adopted(second))
+    wait(second.sh, "systemctl cat apache2 | grep basic-agent-writer")
+    assert not is_active(second, "apache2")
+    count = int(first.sh(visit))
+    first.sh(f"basic-agent handover {second.name}")
+    assert int(wait(second.sh, visit)) == count + 1
+    wait(lambda: not is_active(first, "apache2"))
+
+
+def test_a_deployment_keeps_the_changes_that_were_made_just_before(hosts):
+    first, second = both = hosts(2)
+    scribe.install(first)
+    first.write("/srv/shop/.env", "KEY=first\n")
+    scribe.cluster(both, "--database none --set 'deploy.update=[\"true\"]' --set deploy.observe=1s")
+    wait_settled(both)
+    first.sh("echo KEY=second >/srv/shop/.env; useradd ann; basic-agent deploy v2")
+    wait_settled(both)
+    for host in first, second:
+        host.sh("grep second /srv/shop/.env; id ann")
+
+
+def test_a_standby_completes_a_package_that_was_left_half_installed(hosts):
+    first, second = both = hosts(2)
+    scribe.install(first)
+    apt(first, "update")
+    install_local_package(first, "tool")
+    scribe.cluster(both)
+    wait_settled(both)
+    second.sh("""systemctl stop basic-agent
+        sed -i '/^Package: tool$/,/^Status/s/ installed$/ half-configured/' /var/lib/dpkg/status
+        dpkg --list tool | grep ^iF; systemctl start basic-agent""")
+    wait(second.sh, "dpkg --list tool | grep ^ii")
 
 
 def test_an_app_with_a_dynamic_user_and_a_credential_moves_with_its_state(hosts):

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use basic_agent_mirror::node::Mirror;
 use basic_agent_release::deploy::{DeployError, Deployments};
 use basic_agent_types::deploy::{Deployment, DeploymentList, NewDeployment};
 use utoipa_axum::router::OpenApiRouter;
@@ -14,23 +15,35 @@ use crate::caller::Caller;
 use crate::extract::JsonBody;
 use crate::problem::{Problem, Reply};
 
+#[derive(Clone)]
+struct Parts {
+    deployments: Arc<Deployments>,
+    mirror: Option<Arc<Mirror>>,
+}
+
 /// The routes.
-pub fn routes(deployments: Arc<Deployments>) -> OpenApiRouter {
+pub fn routes(deployments: Arc<Deployments>, mirror: Option<Arc<Mirror>>) -> OpenApiRouter {
     OpenApiRouter::new()
         .routes(routes!(list_deployments, start_deployment))
-        .with_state(deployments)
+        .with_state(Parts {
+            deployments,
+            mirror,
+        })
 }
 
 /// Lists the deployments, with their progress.
 #[utoipa::path(get, path = "/v1/deployments", responses((status = 200, body = DeploymentList)))]
-async fn list_deployments(State(deployments): State<Arc<Deployments>>) -> Reply<DeploymentList> {
+async fn list_deployments(State(Parts { deployments, .. }): State<Parts>) -> Reply<DeploymentList> {
     Ok(Json(deployments.list()?))
 }
 
 /// Starts a deployment, which this agent coordinates in the background, or decides about a paused one.
 #[utoipa::path(post, path = "/v1/deployments", request_body = NewDeployment, responses((status = 202, body = Deployment)))]
 async fn start_deployment(
-    State(deployments): State<Arc<Deployments>>,
+    State(Parts {
+        deployments,
+        mirror,
+    }): State<Parts>,
     caller: Caller,
     JsonBody(mut new): JsonBody<NewDeployment>,
 ) -> Result<(StatusCode, Json<Deployment>), Problem> {
@@ -44,6 +57,17 @@ async fn start_deployment(
         return Err(Problem::bad_request("pause needs a version"));
     }
     let actor = caller.actor(new.by.take(), new.why.take())?;
+    if let Some(mirror) = mirror
+        && let Err(error) = mirror.flush_before_deployment().await
+    {
+        if !new.rollback {
+            return Err(DeployError::Unfit(format!(
+                "the writer's last changes would be lost: {error}"
+            ))
+            .into());
+        }
+        tracing::warn!(%error, "a rollback goes on without the writer's last changes");
+    }
     let started = deployments.start(new, actor).await?;
     Ok((StatusCode::ACCEPTED, Json(started)))
 }

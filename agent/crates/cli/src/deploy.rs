@@ -15,8 +15,8 @@ use crate::table::{Cell, Table};
 
 const PATH: &str = "/v1/deployments";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The agent first asks every node whether it is fit.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The agent first sends the mirror's last changes, and asks every node whether it is fit.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Flags of `deploy`.
 #[derive(Debug, Args)]

@@ -123,6 +123,7 @@ mod tests {
             "/usr/lib/php/20240924/built_by_hand.so",
             "/var/lib/dpkg/alternatives/editor",
             "/var/spool/cron/crontabs/root",
+            "/var/spool/shop/order-1",
         ] {
             assert!(!is_hosts(path), "{path}");
         }

@@ -46,7 +46,7 @@ pub(super) struct Configure {
     /// Turn the mirror on, and give all hosts this host's files, packages and accounts. Run it on the host whose files are right.
     #[arg(long, conflicts_with_all = ["set", "add", "unset", "copy", "local", "public"])]
     mirror: bool,
-    /// Replicate another database server, which has this port, address or URL on this host. Run it on the writer, whose
+    /// Replicate another database server or Redis, which has this port, address or URL on this host. Run it on the writer, whose
     /// data becomes the cluster's.
     #[arg(long, value_name = "ADDRESS")]
     #[arg(conflicts_with_all = ["set", "add", "unset", "copy", "local", "public", "mirror"])]

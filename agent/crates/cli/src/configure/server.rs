@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use basic_agent_config::Environment;
+use basic_agent_setup::apply::server_start::status_in;
+use basic_agent_setup::configure::redis;
 use basic_agent_setup::configure::server::{self, Addition};
 use basic_agent_types::safety::Safety;
 
@@ -33,6 +35,10 @@ impl Configure {
         }
         let (name, change) = match server::change(given, &own_id)? {
             Addition::Planned(name, change) => (name, *change),
+            Addition::Present(name) if name == redis::NAME => {
+                output.remark("the cluster has that Redis already");
+                return await_copies(&agent, &name, output);
+            }
             Addition::Present(name) => {
                 output.remark(format_args!(
                     "the cluster has that server already, as [databases.{name}]"
@@ -54,7 +60,7 @@ impl Configure {
 fn await_copies(agent: &Installed, name: &str, output: &mut Output) -> Result<(), CliError> {
     let is_copied = || {
         let safety = agent.get::<Safety>("/v1/safety").ok();
-        let database = safety.as_ref().and_then(|all| all.databases.get(name));
+        let database = safety.as_ref().and_then(|all| status_in(all, name));
         database.is_some_and(|database| database.report.nodes.iter().all(|node| node.caught_up))
     };
     if !is_copied() {
@@ -64,8 +70,12 @@ fn await_copies(agent: &Installed, name: &str, output: &mut Output) -> Result<()
         output.remark(format_args!("every node has the database {name}"));
         return Ok(());
     }
+    let command = match name {
+        redis::NAME => "status".to_owned(),
+        name => format!("database --name {name} status"),
+    };
     output.remark(format_args!(
-        "not every node has its copy yet; `basic-agent database --name {name} status` shows the progress or the cause"
+        "not every node has its copy yet; `basic-agent {command}` shows the progress or the cause"
     ));
     Err(CliError::Attention)
 }

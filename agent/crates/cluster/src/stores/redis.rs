@@ -2,13 +2,16 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
-use std::{fmt, io};
+use std::time::Duration;
+use std::{fmt, fs, io};
 
 use basic_agent_config::{Config, RedisConfig};
 use basic_agent_types::candidacy::{ConditionKind, Duty, Rank};
 use basic_agent_types::database::DatabaseStatus;
 use basic_agent_types::finding::{Finding, Kind, Severity};
 use basic_database::Launcher;
+use basic_database_types::State;
+use basic_os::paths::if_present;
 use basic_redis::Redis;
 use basic_writer::Voter;
 use futures_util::future::{BoxFuture, FutureExt as _};
@@ -23,6 +26,9 @@ use crate::stores::voting::Ballot;
 use crate::stores::{self, database, isolation, multiplex, pause};
 
 const FILE_NAME: &str = "redis-writer.json";
+/// The file in the data directory that names the node whose Redis `configure` is adding, until that node runs it.
+pub const AWAITED_SOURCE_FILE: &str = "redis-awaited-source";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const VOTES_METHOD: &str = "redis.votes.1";
 const METHOD: &str = "redis.1";
 const CLIENTS_METHOD: &str = "redis.clients.1";
@@ -34,6 +40,8 @@ pub struct RedisNode {
     /// A node without `[redis]` votes as a witness, once another has asked for its votes.
     voter: Arc<OnceLock<Voter>>,
     is_starting: Arc<Notify>,
+    /// The agent has started before the node whose data is to become the cluster's.
+    awaits_source: bool,
 }
 
 /// What Redis is connected to.
@@ -97,6 +105,11 @@ impl RedisNode {
             return Ok((node, task.boxed()));
         };
         let seed = isolation::unmet_seed(settings, &cluster);
+        let marker = settings.node.data_dir.join(AWAITED_SOURCE_FILE);
+        // A host that is set up anew as the first node may still have the file.
+        let source =
+            if_present(fs::read_to_string(&marker))?.filter(|_| cluster.roster().len() > 1);
+        node.awaits_source = source.is_some();
         let is_starting = node.is_starting.clone();
         ballot.disks.push(own.data_dir.clone());
         let (voter, voting) = ballot.open(&cluster, &rpc)?;
@@ -143,6 +156,12 @@ impl RedisNode {
                     isolation::await_seed(&seed, &cluster, address).await;
                 }
                 set_members();
+                if let Some(source) = source {
+                    await_source(&redis, &source).await;
+                }
+                if let Err(error) = if_present(fs::remove_file(&marker)) {
+                    warn!(%error, ?marker, "cannot record that the added Redis has its data");
+                }
                 redis.allow_founding();
                 std::future::pending::<()>().await;
             };
@@ -174,7 +193,7 @@ impl RedisNode {
     /// Waits until the app can use Redis.
     pub async fn started(&self) {
         self.is_starting.notify_one();
-        if let Some(redis) = &self.redis {
+        if let Some(redis) = self.redis.as_ref().filter(|_| !self.awaits_source) {
             redis.started().await;
         }
     }
@@ -237,6 +256,21 @@ impl Monitored for RedisNode {
             let help = "The in-sync standbys of Redis.";
             encoder.gauge("redis_standbys", help, status.failover.standbys.len())
         })
+    }
+}
+
+/// Waits until `source` takes part in the choice of the founder, or one has been chosen. That choice ignores a node that has
+/// left, as the source does for a moment when it restarts.
+async fn await_source(redis: &Redis, source: &str) {
+    loop {
+        let (report, _) = redis.report();
+        let mut nodes = report.nodes.iter();
+        if report.writer.is_some()
+            || nodes.any(|node| node.node == source && node.state != State::Unreachable)
+        {
+            return;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

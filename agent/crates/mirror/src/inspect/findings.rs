@@ -49,6 +49,10 @@ pub(crate) fn connection(settings: &Config, connection: &Connection) -> Option<F
         (false, false) => return None,
         (_, true) if is_kept(settings, address) => return None,
         (false, true) if is_relayed(settings, connection) => return None,
+        (false, true) if *service == Service::Redis && settings.redis.is_none() && settings.compose.is_none() => finding.next(format!(
+            "run {} on the writer, whose data becomes the cluster's. Without a service, set [redis] url and data_dir on all nodes",
+            advice::configure("--add-database", &advice::quoted(address.to_string().as_ref()))
+        )),
         (false, true) if *service == Service::Redis => {
             finding.next("set [redis] url and data_dir on all nodes, or point every node's app to one Redis server")
         }

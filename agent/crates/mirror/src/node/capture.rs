@@ -94,7 +94,7 @@ impl Mirror {
             let mut dismissed = Vec::from_iter(of_stores.map(|name| format!("package:{name}")));
             dismissed.extend(settings.dismiss.iter().cloned());
             let previous = previous.system.unwrap_or_default();
-            let (timers, services) = units::of_team(&index, &settings, &previous)?;
+            let (timers, services) = units::of_team(&index, &settings, &previous, &retained)?;
             let origin = Origin {
                 previous: &previous,
                 lacking: &state.lacking_packages,

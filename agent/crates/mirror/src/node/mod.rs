@@ -69,6 +69,8 @@ pub struct Mirror {
     parts: Parts,
     store: Store,
     compose: Option<Compose>,
+    /// The agent has started alone, with the mirror on. This host's files are the right ones, whoever joins before their first snapshot.
+    is_founder: bool,
     own: watch::Sender<Report>,
     reports: Exchange<Report>,
     /// The scope of the last scan, whose directories are watched.
@@ -91,9 +93,12 @@ pub struct Mirror {
 impl Mirror {
     /// Also begins to serve other agents' calls. It does nothing else until `[app] mirror` is set.
     pub fn new(parts: Parts) -> Arc<Self> {
+        let settings = parts.settings();
+        let is_alone = parts.conditions.cluster().roster().len() <= 1;
         let this = Arc::new(Self {
+            is_founder: settings.mirror && settings.peer.seeds.is_empty() && is_alone,
             reports: Exchange::new(REPORTS, parts.conditions.cluster(), &parts.rpc),
-            compose: Compose::of(&parts.settings()),
+            compose: Compose::of(&settings),
             store: Store::of_host(),
             own: watch::Sender::new(Report {
                 accepts_whole: system::apt::is_present(),

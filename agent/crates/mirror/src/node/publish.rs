@@ -150,7 +150,7 @@ impl Mirror {
             .roster()
             .iter()
             .all(|entry| entry.id.as_str() == self.node());
-        if state.pending.is_some() || current.is_none() && !is_alone {
+        if state.pending.is_some() || current.is_none() && !is_alone && !self.is_founder {
             return Err(Error::NoSnapshot);
         } else if self.deployment()? != capture.deployment {
             return Err(Error::Deploying);

@@ -126,6 +126,23 @@ impl Mirror {
         self.flush_within(node, 2 * FLUSH_TIMEOUT).await
     }
 
+    /// Like [`Mirror::flush`], before a deployment moves the writer. A node that was behind already does not hold that up, because
+    /// `status` reports it.
+    pub async fn flush_before_deployment(&self) -> Result<()> {
+        let reports = self.reports.all();
+        let was_well = reports
+            .values()
+            .all(|report| report.head.is_some() && report.failure.is_none());
+        match self.flush(None).await {
+            Err(error) if was_well => return Err(error),
+            Err(error) => {
+                tracing::warn!(%error, "a node lacks the writer's last changes before a deployment");
+            }
+            Ok(_) => {}
+        }
+        Ok(())
+    }
+
     async fn flush_within(&self, node: Option<&str>, limit: Duration) -> Result<bool> {
         match self.writer() {
             Ok(writer) if self.is_on() && self.deployment().is_ok() => {

@@ -21,6 +21,7 @@ pub(super) fn of_team(
     index: &Index,
     settings: &Config,
     previous: &System,
+    retained: &Retained,
 ) -> Result<(Timers, Services)> {
     // The agent runs these already, or they have a place of their own.
     let mut others = Vec::from_iter(settings.units().into_iter().map(full_name));
@@ -43,6 +44,7 @@ pub(super) fn of_team(
     let mut services = services::enabled(
         |path| index.has(path),
         &(&previous.services | &services::gated()),
+        &(&previous.initial_services() | &retained.services),
     )?;
     services.retain(|unit| !others.contains(unit) && !timers.values().any(|other| other == unit));
     // The app may call such a service on each of its hosts.

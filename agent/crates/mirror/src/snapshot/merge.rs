@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
-use basic_os::host::names::file_name;
+use basic_os::host::names::{file_name, is_code};
 use serde::{Deserialize, Serialize};
 
 use super::entries::Entries;
 use super::entry::Entry;
-use super::{Index, Scope};
+use super::{Index, Scope, is_in_cache};
 
 const NAMED_MAX: usize = 10;
 
@@ -93,6 +93,8 @@ pub(crate) fn differences(local: &Index, target: &Index) -> Listing {
         !is_alike(change.from, change.to)
             && !is_incidental(change.path, &target.scope)
             && !is_bare_directory(change, target)
+            // A template engine compiles code into its cache.
+            && !(change.to.is_none() && is_in_cache(change.path))
     }) {
         let how = match (change.from, change.to) {
             (None, _) => "missing",
@@ -122,8 +124,8 @@ impl Listing {
     }
 }
 
-/// Whether merely looking around changes a path. Even `git status` writes in its repository, and a login in the hidden
-/// directories of a home.
+/// Whether merely looking around changes a path. Even `git status` writes in its repository, a login in the hidden
+/// directories of a home, and a visit in a cache.
 pub(super) fn is_incidental(path: &Path, scope: &Scope) -> bool {
     let is_hidden_in_home = |above: &Path| {
         let directory = above.parent().unwrap_or(above);
@@ -131,6 +133,7 @@ pub(super) fn is_incidental(path: &Path, scope: &Scope) -> bool {
             && (directory == Path::new("/root") || directory.parent() == Some("/home".as_ref()))
     };
     path.iter().any(|name| name == ".git")
+        || is_in_cache(path) && !is_code(path)
         || path.ancestors().any(is_hidden_in_home) && !scope.is_apps(path)
 }
 

@@ -14,8 +14,8 @@ use super::merge::{self, OwnChanges};
 use super::write::write;
 use super::{Blob, Index, Retained, Store, scan_beside};
 use crate::error::{Result, about};
-use crate::system::Work;
 use crate::system::apt::{self, Others};
+use crate::system::{Work, dpkg};
 
 /// Which of a snapshot's packages a host takes.
 #[derive(Clone, Copy, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -42,7 +42,9 @@ pub(crate) fn package_work(store: &Store, index: Blob, which: Wanted) -> Result<
         Some(head) if store.has(head.index)? => Index::scope_of(store, head.index)?.system,
         _ => None,
     };
-    wanted.work_after(&base.unwrap_or_default())
+    let mut work = wanted.work_after(&base.unwrap_or_default())?;
+    work.is_interrupted = which == Wanted::All && apt::is_unfinished()? && !dpkg::is_working()?;
+    Ok(work)
 }
 
 /// After a failure, the caller must call [`apt::allow_services`]. `protected` has this host's data.

@@ -221,9 +221,10 @@ impl<'a> Change<'a> {
             let before = self.before.map(|before| before.field(**field));
             let follows = if self.is_own {
                 // A password that this host shared with the writer is not its own.
+                let is_locked = !is_usable(value) && self.before.is_some_and(has_personal_password);
                 **field == Field::Password
-                    && before == Some(present)
-                    && !present.starts_with(['!', '*'])
+                    && is_usable(present)
+                    && (before == Some(present) || is_locked)
             } else {
                 before != Some(value.as_str())
             };
@@ -276,13 +277,25 @@ fn withdrawal<'a>(
         return steps;
     }
     let password = user.field(Field::Password);
-    if password == before.field(Field::Password) && !password.starts_with(['!', '*']) {
+    if is_usable(password)
+        && (password == before.field(Field::Password) || has_personal_password(before))
+    {
         steps.push(Step::Set(name, Field::Password, LOCKED));
     }
     let granted = user.groups.intersection(&before.groups);
     let left = granted.filter(|group| original.is_none_or(|own| !own.groups.contains(*group)));
     steps.extend(left.map(|group| Step::Leave(name, group)));
     steps
+}
+
+fn is_usable(password: &str) -> bool {
+    !password.starts_with(['!', '*'])
+}
+
+/// Whether it is a person's login with a password. A host's account of that name is taken for the same person's, whose hash may
+/// differ only in its salt. Each provider gives root a password of its own.
+fn has_personal_password(user: &User) -> bool {
+    user.id != 0 && user.can_log_in() && is_usable(user.field(Field::Password))
 }
 
 fn keys_step<'a>(
@@ -449,6 +462,26 @@ mod tests {
         let mut host = Host::new(&["root 0 bash same @team @m", both[1], both[2]], &both);
         host.follow(&["root 0 bash new"]);
         host.assert_has(&["root 0 bash new @m", both[2]]);
+    }
+
+    #[test]
+    fn a_persons_password_ends_with_the_writers_although_its_hash_differs() {
+        let own = [
+            "root 0 bash mine",
+            "ann 1000 bash salt1 @m",
+            "bob 1001 bash salt1",
+        ];
+        let mut host = Host::new(
+            &own,
+            &[
+                "root 0 bash theirs",
+                "ann 1000 bash salt2",
+                "bob 1001 bash salt2",
+            ],
+        );
+        host.assert_has(&own);
+        host.follow(&["root 0 bash !theirs", "ann 1000 bash !salt2"]);
+        host.assert_has(&[own[0], "ann 1000 bash !salt2 @m", "bob 1001 bash !"]);
     }
 
     #[test]

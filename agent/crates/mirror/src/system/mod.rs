@@ -44,6 +44,8 @@ pub struct System {
     pub(crate) timers: timers::Timers,
     /// The team's enabled services that keep running.
     pub(crate) services: services::Services,
+    /// The services that were enabled at the first snapshot. Those of packages stay as they are on each host.
+    initial_services: Option<services::Services>,
 }
 
 /// What decides which parts of this host's system are the server's.
@@ -95,7 +97,15 @@ impl System {
             uses_cron: origin.uses_cron,
             timers: origin.timers.clone(),
             services: origin.services.clone(),
+            initial_services: Some(origin.previous.initial_services()),
         })
+    }
+
+    /// Before the first snapshot, these are the present ones.
+    pub(crate) fn initial_services(&self) -> services::Services {
+        self.initial_services
+            .clone()
+            .unwrap_or_else(services::at_boot)
     }
 
     /// What takes this host's packages from those of `base` to these.

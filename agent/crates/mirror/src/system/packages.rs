@@ -38,6 +38,9 @@ pub struct Work {
     pub(super) unhold: BTreeSet<String>,
     /// What an operator must install first, each with the reason.
     pub blocked: Vec<String>,
+    /// An earlier run has left packages half installed, as at a power cut.
+    #[serde(default)]
+    pub(crate) is_interrupted: bool,
 }
 
 /// What `apt-cache policy` says about a package.

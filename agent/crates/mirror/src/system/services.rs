@@ -1,4 +1,4 @@
-//! Lets the team's own services run on the writer, and nowhere else.
+//! Lets the team's own services, and the packages' services that it enables later, run on the writer and nowhere else.
 //!
 //! Such a service is enabled on every host, and a drop-in lets it start only while a flag says that the host is the writer.
 //! The agent sets that flag, and starts and stops the services with it. The drop-ins are also the record of which services the
@@ -14,31 +14,59 @@ use basic_os::host::names::file_name;
 use basic_os::paths::{self, if_present};
 use basic_os::unit::systemctl;
 
-use super::timers::{DROP_INS, is_teams_unit};
+use super::dpkg;
+use super::timers::{DROP_INS, file_name_of, is_teams_unit};
 use crate::error::{Result, about, run};
+use crate::hosts_own;
+use crate::snapshot::MAIL_RELAYS;
 
 const TARGET: &str = "multi-user.target";
 pub(crate) const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants";
 /// A boot removes it.
 const FLAG: &str = "/run/basic-agent-writer";
 const DROP_IN: &str = "basic-agent-writer.conf";
+/// Their containers belong to the host.
+const ENGINES: [&str; 3] = ["containerd.service", "docker.service", "podman.service"];
 
 pub(crate) type Services = BTreeSet<String>;
 
+/// The services that start at boot on this host.
+pub(crate) fn at_boot() -> Services {
+    let links = entries(ENABLED.as_ref());
+    let units = links.iter().map(|link| file_name(link).to_owned());
+    units.filter(|unit| unit.ends_with(".service")).collect()
+}
+
 /// The team's enabled services that have a running process, or are `known` from an earlier snapshot. A unit that only acts at
-/// boot prepares its own host, as with a firewall. `is_teams` gets the path of a unit's file.
-pub(crate) fn enabled(is_teams: impl Fn(&Path) -> bool, known: &Services) -> Result<Services> {
+/// boot prepares its own host, as with a firewall. `is_teams` gets the path of a unit's file. A package's service counts unless
+/// it is among the `basic` ones, which a host runs for itself.
+pub(crate) fn enabled(
+    is_teams: impl Fn(&Path) -> bool,
+    known: &Services,
+    basic: &Services,
+) -> Result<Services> {
     let mut services = Services::new();
-    for link in entries(ENABLED.as_ref()) {
-        let unit = file_name(&link);
-        if unit.ends_with(".service")
-            && is_teams_unit(unit, &is_teams)
-            && (known.contains(unit) || property(unit, "SubState")? == "running")
-        {
-            services.insert(unit.to_owned());
-        }
+    for unit in at_boot() {
+        let is_own = is_teams_unit(&unit, &is_teams);
+        let counts = if known.contains(&unit) {
+            true
+        } else if is_own || !basic.contains(&unit) {
+            property(&unit, "SubState")? == "running" && (is_own || is_movable(&unit)?)
+        } else {
+            false
+        };
+        services.extend(counts.then_some(unit));
     }
     Ok(services)
+}
+
+/// Whether a package's service can run on any writer. A database server needs its own replication, and so has no provider here.
+fn is_movable(unit: &str) -> Result<bool> {
+    if ENGINES.contains(&unit) || MAIL_RELAYS.contains(&unit) {
+        return Ok(false);
+    }
+    let packages = dpkg::providers(&[file_name_of(unit)].into(), &BTreeSet::new())?;
+    Ok(packages.iter().any(|name| !hosts_own::has_package(name)))
 }
 
 /// The services that have the drop-in on this host.

@@ -128,7 +128,7 @@ pub(super) fn is_teams_unit(unit: &str, is_teams: impl Fn(&Path) -> bool) -> boo
 }
 
 /// An instance such as `dump@shop.timer` has its template's file.
-fn file_name_of(unit: &str) -> String {
+pub(super) fn file_name_of(unit: &str) -> String {
     match unit.split_once('@').zip(unit.rsplit_once('.')) {
         Some(((template, _), (_, kind))) => format!("{template}@.{kind}"),
         None => unit.to_owned(),

@@ -14,7 +14,7 @@ pub(crate) mod host_differences;
 pub(crate) mod intent;
 mod scripts;
 pub(crate) mod sequence;
-pub(crate) mod server_start;
+pub mod server_start;
 pub(crate) mod servers;
 pub(crate) mod units;
 pub(crate) mod verify;

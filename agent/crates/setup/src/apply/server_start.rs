@@ -5,6 +5,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use basic_agent_cluster::client::local;
 use basic_agent_config::Config;
+use basic_agent_types::database::DatabaseStatus;
+use basic_agent_types::safety::Safety;
 use basic_database_types::{Report, State};
 
 use super::waiting::Waiting;
@@ -38,7 +40,7 @@ pub(crate) fn wait(
     loop {
         let status = block_on(local::status_of(settings))?;
         let safety = block_on(local::safety_of(settings))?;
-        let database = safety.as_ref().and_then(|all| all.databases.get(name));
+        let database = safety.as_ref().and_then(|all| status_in(all, name));
         let progress = match status.zip(database) {
             Some((status, database)) => judge(&database.report, &status.own_id, is_source),
             None => {
@@ -66,6 +68,14 @@ pub(crate) fn wait(
             ));
         }
         sleep(POLL_INTERVAL);
+    }
+}
+
+/// The state of the added server with this name.
+pub fn status_in<'a>(safety: &'a Safety, name: &str) -> Option<&'a DatabaseStatus> {
+    match name {
+        crate::configure::redis::NAME => safety.redis.as_ref(),
+        name => safety.databases.get(name),
     }
 }
 

@@ -45,6 +45,9 @@ pub struct Change {
     pub(crate) replaced: Vec<PathBuf>,
     /// The further database server whose table the edits are.
     pub(crate) server: Option<NewServer>,
+    /// The Redis whose table the edits are.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) redis: Option<super::redis::NewRedis>,
     /// Unset in the changes that releases up to 0.2.0 have stored or sent, in which a job without a user ran as root.
     pub(crate) has_safe_defaults: bool,
     /// New directories that have files on the host of the command. The writer refuses the change if one of them has none

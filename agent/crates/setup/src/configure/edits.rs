@@ -322,6 +322,10 @@ pub(crate) fn refuse_fixed(old: &DocumentMut, new: &DocumentMut) -> Result<()> {
             format!("{name} cannot be changed in a running cluster"),
             "to add a server, run `sudo basic-agent configure --add-database PORT` on the writer. To change or remove one, run `basic-agent uninstall` there, and then `basic-agent setup`",
         )),
+        Some(name) if name.starts_with("redis.") && old.get("redis").is_none() => Err(refuse(
+            format!("{name} cannot be set by itself in a running cluster"),
+            "run `sudo basic-agent configure --add-database PORT` on the writer, with the port of its Redis",
+        )),
         Some(name) => Err(refuse(
             format!("{name} cannot be changed in a running cluster"),
             "run `basic-agent uninstall`, and give it to `init`",

@@ -22,6 +22,7 @@ use crate::host::real::RealHost;
 use crate::host::{Enablement, Host, Work};
 use crate::journal::Transaction;
 use crate::node::{self, NewNode};
+use crate::plan::LocalRedis;
 use crate::public::install::{self, SiteSteps, Source};
 use crate::steps::{
     CreateDirectory, Entry, Goal, Reason, Saved, SetAside, Stage, Step, TakeUnits, TakenUnit, Task,
@@ -45,6 +46,8 @@ const STORAGE_KEYS: [&str; 7] = [
 pub(super) struct Planned {
     pub(super) node: NewNode,
     pub(super) service: Service,
+    /// A plain server that the steps stop.
+    pub(super) redis: Option<LocalRedis>,
     pub(super) entries: Vec<Entry>,
     /// What follows from the steps, for the plan.
     pub(super) notes: Vec<String>,
@@ -89,6 +92,7 @@ pub fn apply(change: &Change, output: &mut dyn Operator) -> Result<()> {
     let Planned {
         node,
         service,
+        redis,
         entries,
         ..
     } = plan(change)?;
@@ -97,6 +101,7 @@ pub fn apply(change: &Change, output: &mut dyn Operator) -> Result<()> {
     let findings = before.iter().flat_map(|it| &it.findings);
     let work = Work {
         service: Some(&service),
+        redis: redis.as_ref(),
         known: findings
             .filter(|it| it.is_error())
             .filter_map(|finding| finding.family())
@@ -154,6 +159,8 @@ fn plan(change: &Change) -> Result<Planned> {
     let before = Saved::read(&mut host, CONFIG.as_ref())?.ok_or_else(missing)?;
     if let Some(server) = &change.server {
         return super::server::plan(change, server, &before);
+    } else if let Some(redis) = &change.redis {
+        return super::redis::plan(change, redis, &before);
     }
     let old = edits::parse(&before.text)?;
     let mut new = old.clone();
@@ -280,6 +287,7 @@ fn plan(change: &Change) -> Result<Planned> {
         entries: around(site, sequence(steps, units, restarts)),
         node,
         service,
+        redis: None,
         notes,
     })
 }

@@ -83,13 +83,15 @@ struct Parts {
 pub fn change(given: &str, own_id: &str) -> Result<Addition> {
     let text = local::read()?;
     let settings = node::existing(CONFIG.as_ref())?.config;
-    if settings.database.server.is_none() || settings.compose.is_some() {
+    let target = Target::parse(given)?;
+    if let Some(addition) = super::redis::change(&target.address, own_id, &settings)? {
+        return Ok(addition);
+    } else if settings.database.server.is_none() || settings.compose.is_some() {
         return Err(refuse(
             "a server can be added only beside one that is installed on the host, and has the topology primary",
             "run `basic-agent uninstall` on the writer, and then `basic-agent setup`. Or point the app on all hosts to one server elsewhere",
         ));
     }
-    let target = Target::parse(given)?;
     if has_relay_at(&settings, &target.address) {
         return Err(refuse(
             format!(
@@ -192,6 +194,7 @@ pub(super) fn plan(change: &Change, server: &NewServer, before: &Saved) -> Resul
     Ok(Planned {
         node,
         service,
+        redis: None,
         entries,
         notes,
     })
@@ -367,7 +370,7 @@ fn marker(settings: &Config, name: &str) -> PathBuf {
 }
 
 /// The settings with the table, and the node that they describe.
-fn with_edits(text: &str, table: &[Edit]) -> Result<(DocumentMut, NewNode)> {
+pub(super) fn with_edits(text: &str, table: &[Edit]) -> Result<(DocumentMut, NewNode)> {
     let mut new = edits::parse(text)?;
     edits::apply(&mut new, table)?;
     let (loaded, _) = local::load(text, &new, &Change::default())?;

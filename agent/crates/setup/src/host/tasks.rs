@@ -153,6 +153,7 @@ pub(super) fn perform(
             host.run(&["systemctl", "restart", "--no-block", service::UNIT])
                 .map(drop)
         }
+        Task::StopAgent => host.run(&["systemctl", "stop", service::UNIT]).map(drop),
         Task::AwaitAgent(goal) => {
             let is_recovery = work.recovery.is_some();
             verify::service(
@@ -251,7 +252,10 @@ pub(super) fn revert(
         (Task::ManageData(data), _) => Ok(note_failure(release_data(host, data))),
         (Task::ManageServer(name), _) => {
             host.run(&["systemctl", "stop", service::UNIT])?;
-            let released = release_database(service::CONFIG.as_ref(), Some(name));
+            let released = match name.as_str() {
+                crate::configure::redis::NAME => release_redis(host),
+                name => release_database(service::CONFIG.as_ref(), Some(name)),
+            };
             Ok(note_failure(released))
         }
         (Task::RestoreWebServer { unit, .. }, _) => {
@@ -373,6 +377,21 @@ fn release_database(configuration: &Path, name: Option<&str>) -> Result<()> {
         ))
     };
     agent.run().map(drop).map_err(failed)
+}
+
+/// Removes what the agent has added to the Redis of its settings.
+fn release_redis(host: &mut RealHost<'_, '_>) -> Result<()> {
+    let Some(redis) = crate::node::existing(service::CONFIG.as_ref())?
+        .config
+        .redis
+    else {
+        return Ok(());
+    };
+    remove_redis_records(host, &redis.data_dir)?;
+    redis
+        .socket
+        .iter()
+        .try_for_each(|socket| host.remove(socket))
 }
 
 fn remove_redis_records(host: &mut RealHost<'_, '_>, data_dir: &Path) -> Result<()> {

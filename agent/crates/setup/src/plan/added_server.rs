@@ -19,7 +19,7 @@ use super::{Error, Origin, Request, Result, about, refuse};
 use crate::configure::edits::{self, Edit};
 use crate::systemd::service::CONFIG;
 
-const AS_GIVEN: &str = "as given";
+pub(super) const AS_GIVEN: &str = "as given";
 
 /// What it takes for this host's agent to run the server.
 #[derive(Clone, Default)]
@@ -92,7 +92,9 @@ pub(crate) fn source(target: &Target, settings: &Config) -> Result<(String, Adde
     let used = service.map(|service| Used::at(service, address.clone(), &servers, AS_GIVEN));
     let Some(used) = used.filter(|used| used.server.is_some()) else {
         return Err(refuse(
-            format!("no PostgreSQL, MySQL or MariaDB server of this host listens at {address}"),
+            format!(
+                "no PostgreSQL, MySQL, MariaDB or Redis server of this host listens at {address}"
+            ),
             "start the server, or correct the address. It must not run in a container, or behind a pooler",
         ));
     };
@@ -162,14 +164,14 @@ pub(crate) fn extensions(account: &AgentAccount) -> Result<BTreeSet<String>> {
     Ok(names)
 }
 
-fn empty_plan(settings: &Config) -> Result<Plan> {
+pub(super) fn empty_plan(settings: &Config) -> Result<Plan> {
     let data_dir = &settings.node.data_dir;
     let data_dir = std::path::absolute(data_dir).map_err(about(data_dir))?;
     Ok(Plan::empty(data_dir, true))
 }
 
 /// The decisions are those of a set-up without flags.
-fn request() -> Request {
+pub(super) fn request() -> Request {
     Request {
         file: CONFIG.into(),
         flags: Vec::new(),
@@ -196,7 +198,7 @@ fn finish(mut plan: Plan, name: &str) -> AddedServer {
 }
 
 /// A refusal's usual advice names flags of `init`.
-fn without_flags(error: Error) -> Error {
+pub(super) fn without_flags(error: Error) -> Error {
     let next = "correct that, or point the app on all hosts to one server elsewhere";
     with_advice(error, next.to_owned())
 }

@@ -14,6 +14,7 @@
 //! - `decisions`: what was decided, and why.
 
 mod account;
+pub(crate) mod added_redis;
 pub(crate) mod added_server;
 mod client;
 mod compose;

@@ -47,7 +47,7 @@ struct Login {
 
 /// Why a running server cannot be taken over.
 #[derive(Debug, thiserror::Error)]
-enum Obstacle {
+pub(super) enum Obstacle {
     #[error("it is version {0}, and the agent needs {VERSION_MIN} or later")]
     TooOld(String),
     #[error("{0}")]
@@ -117,15 +117,9 @@ pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
     };
     let found = server.map_err(Obstacle::Other).and_then(|server| {
         used.retain(|address| server.is_at(address));
-        let url = given.map_or_else(|| url_of(server, &used), |url| Ok(url.to_owned()))?;
-        let mut access = settings(&parse(&url).ok_or("[redis] url is invalid")?, "");
-        access.password_file = request.value("redis.password_file").map(PathBuf::from);
-        let is_given = access.password.is_some() || access.password_file.is_some();
-        let defaults = named.iter().filter(|it| it.url.user.is_none());
-        let passwords = defaults.filter_map(|it| it.url.password.clone()).collect();
-        Ok((url, is_given, LocalRedis::of(server, access, passwords)?))
+        examine(request, server, &used, &named)
     });
-    let (url, has_given_password, local) = match found {
+    let found = match found {
         Ok(found) => found,
         Err(cause @ Obstacle::TooOld(_)) => {
             let what = format!("the app's Redis cannot be replicated, because {cause}");
@@ -139,21 +133,50 @@ pub(crate) fn decide(plan: &mut Plan, request: &Request, observed: &Observed) ->
             return Ok(true);
         }
     };
-    plan.set("redis", "url", url);
-    if let Some(password) = local
-        .access
-        .password
-        .clone()
-        .filter(|_| !has_given_password)
-    {
-        plan.keep_secret("redis", "password_file", PASSWORD_FILE, password)?;
-    }
-    for address in &used {
-        if let Address::Unix(path) = address {
-            plan.set_path("redis", "socket", path)?;
+    found.take_over(plan, &used, why).map(|()| false)
+}
+
+/// A server whose data can become the cluster's.
+pub(super) struct Examined {
+    url: String,
+    has_given_password: bool,
+    local: LocalRedis,
+}
+
+/// The app reaches `server` at the `used` addresses. The URLs that its settings have `named` may have the password.
+pub(super) fn examine(
+    request: &Request,
+    server: &Server,
+    used: &[Address],
+    named: &[RedisConfig],
+) -> Result<Examined, Obstacle> {
+    let given = request.value("redis.url");
+    let url = given.map_or_else(|| url_of(server, used), |url| Ok(url.to_owned()))?;
+    let mut access = settings(&parse(&url).ok_or("[redis] url is invalid")?, "");
+    access.password_file = request.value("redis.password_file").map(PathBuf::from);
+    let defaults = named.iter().filter(|it| it.url.user.is_none());
+    let passwords = defaults.filter_map(|it| it.url.password.clone()).collect();
+    Ok(Examined {
+        url,
+        has_given_password: access.password.is_some() || access.password_file.is_some(),
+        local: LocalRedis::of(server, access, passwords)?,
+    })
+}
+
+impl Examined {
+    pub(super) fn take_over(self, plan: &mut Plan, used: &[Address], why: &str) -> Result<()> {
+        plan.set("redis", "url", self.url);
+        let password = self.local.access.password.clone();
+        if let Some(password) = password.filter(|_| !self.has_given_password) {
+            plan.keep_secret("redis", "password_file", PASSWORD_FILE, password)?;
         }
+        for address in used {
+            if let Address::Unix(path) = address {
+                plan.set_path("redis", "socket", path)?;
+            }
+        }
+        self.local.take_over(plan, why)
     }
-    local.take_over(plan, why).map(|()| false)
 }
 
 /// `init`: if the app itself uses no Redis server, takes over the one of its other services.

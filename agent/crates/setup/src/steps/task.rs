@@ -99,6 +99,8 @@ pub(crate) enum Task {
     /// Gives an empty host a part of the server. `setup` shows these in a plan of their own.
     Reproduce(crate::reproduce::Piece),
     StartAgent,
+    /// Returns once it has stopped.
+    StopAgent,
     AwaitAgent(Goal),
     ReloadAgent,
     /// Returns once the previous agent has stopped.
