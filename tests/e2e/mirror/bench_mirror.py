@@ -29,7 +29,8 @@ def timed(host, command):
 def test_first_copy(hosts):
     first, second = cluster = hosts(2)
     parallel(install_shop, cluster)
-    token = set_up(first, init(first, 8080, f"--database none --set app.mirror_paths={TREE}"))
+    flags = f"--database none --set app.mirror=false --set app.mirror_paths={TREE}"
+    token = set_up(first, init(first, 8080, flags))
     set_up(second, detect(second, "join", token=token))
     wait_settled(cluster)
     first.write("/run/fill.py", FILLER)

@@ -11,7 +11,7 @@ def test_an_incomplete_host_is_reported_and_passed_over(hosts):
     for host in first, whole:
         install_local_package(host, "thumbnails")
     poor.sh("ln -sf /usr/share/zoneinfo/Asia/Tokyo /etc/localtime")
-    token = set_up(first, init(first, 8080, "--database none"))
+    token = set_up(first, init(first, 8080, "--database none --set app.mirror=false"))
 
     said = poor.sh(detect(poor, "join", token=token) + " 2>&1").split("To do:")[0]
     assert "lacks the package thumbnails" in said and "Asia/Tokyo instead of UTC" in said, said

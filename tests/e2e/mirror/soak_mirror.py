@@ -24,7 +24,7 @@ def cluster(hosts):
     first, second, third = cluster = hosts(3)
     second.sh("useradd -r takes-the-apps-number")
     parallel(install_shop, cluster)
-    token = set_up(first, init(first, 8080, "--database none"))
+    token = set_up(first, init(first, 8080, "--database none --set app.mirror=false"))
     for host in second, third:
         set_up(host, detect(host, "join", token=token))
     wait_settled(cluster)
