@@ -87,7 +87,7 @@ pub(super) fn has_notice() -> bool {
 
 /// Starts those of a snapshot's mail relays that this host has. The agent's own unit may do that.
 pub(super) fn start_relays(scope: &Scope) -> Result<()> {
-    let used = snapshot::MAIL_RELAYS
+    let used = services::MAIL_RELAYS
         .into_iter()
         .filter(|unit| scope.relays.contains(*unit));
     for unit in used {

@@ -48,7 +48,6 @@ pub(crate) use local::scan_beside;
 pub(crate) use managed::managed_paths;
 pub use merge::Listing;
 pub(crate) use merge::differences;
-pub use places::MAIL_RELAYS;
 pub(crate) use places::{data_paths, protected};
 pub(crate) use prepare::package_work;
 pub use prepare::{Wanted, install_packages};

@@ -18,6 +18,7 @@ use super::scope::{Scope, is_hosts};
 use super::{Store, managed_paths};
 use crate::error::{Result, about};
 use crate::programs::{Programs, UNIT_DIRECTORY, is_packaged, normalized};
+use crate::system::services::MAIL_RELAYS;
 
 /// How the names of those directories in `/etc` begin that are no app's own, although it may read a file there.
 const SHARED_SETTINGS: &[&str] = &[
@@ -45,13 +46,6 @@ const SHARED_SETTINGS: &[&str] = &[
     "ssl",
     "sysconfig",
     "valkey",
-];
-/// `sendmail` only queues a message, which one of these must deliver.
-pub const MAIL_RELAYS: [&str; 4] = [
-    "exim4.service",
-    "nullmailer.service",
-    "opensmtpd.service",
-    "postfix.service",
 ];
 /// Where Compose is installed without a package.
 const COMPOSE_PROGRAMS: [&str; 3] = [

@@ -18,13 +18,19 @@ use super::dpkg;
 use super::timers::{DROP_INS, file_name_of, is_teams_unit};
 use crate::error::{Result, about, run};
 use crate::hosts_own;
-use crate::snapshot::MAIL_RELAYS;
 
 const TARGET: &str = "multi-user.target";
 pub(crate) const ENABLED: &str = "/etc/systemd/system/multi-user.target.wants";
 /// A boot removes it.
 const FLAG: &str = "/run/basic-agent-writer";
 const DROP_IN: &str = "basic-agent-writer.conf";
+/// `sendmail` only queues a message, which one of these must deliver.
+pub const MAIL_RELAYS: [&str; 4] = [
+    "exim4.service",
+    "nullmailer.service",
+    "opensmtpd.service",
+    "postfix.service",
+];
 /// Their containers belong to the host.
 const ENGINES: [&str; 3] = ["containerd.service", "docker.service", "podman.service"];
 

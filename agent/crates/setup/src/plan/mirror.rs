@@ -46,8 +46,10 @@ fn describe(plan: &mut Plan, request: &Request) {
         "the app's code and settings"
     };
     let consequence = match request.origin {
-        Origin::App => "a new host keeps its own name, network, kernel and logins",
-        _ => {
+        Origin::App | Origin::Backup(_) => {
+            "a new host keeps its own name, network, kernel and logins"
+        }
+        Origin::Cluster(_) => {
             "the writer's files replace this host's, which are saved; it keeps its own name, network, kernel and logins"
         }
     };

@@ -135,7 +135,9 @@ impl Reproduced {
             .0
             .iter()
             .filter(|name| name.ends_with(".service") && *name != "postgresql.service")
-            .filter(|name| !basic_agent_mirror::snapshot::MAIL_RELAYS.contains(&name.as_str()))
+            .filter(|name| {
+                !basic_agent_mirror::system::services::MAIL_RELAYS.contains(&name.as_str())
+            })
             .filter(|name| !MaskedUnit::drop_in_of(name).exists())
         {
             let unit = RealHost::default().unit(name)?;

@@ -97,7 +97,7 @@ fn boot_units(settings: &Config, servers: &[(PathBuf, Vec<String>)]) -> Vec<Stri
         .server
         .as_ref()
         .map(|server| units::full_name(&server.unit));
-    let relays = basic_agent_mirror::snapshot::MAIL_RELAYS.map(str::to_owned);
+    let relays = basic_agent_mirror::system::services::MAIL_RELAYS.map(str::to_owned);
     let all = servers
         .iter()
         .flat_map(|(_, units)| units)

@@ -301,7 +301,8 @@ impl Search<'_> {
         let mut units = Vec::new();
         for name in &installed.boot_units {
             let unit = self.host.unit(name)?;
-            let is_unused = basic_agent_mirror::snapshot::MAIL_RELAYS.contains(&name.as_str())
+            let is_unused = basic_agent_mirror::system::services::MAIL_RELAYS
+                .contains(&name.as_str())
                 && !unit.is_running;
             if unit.enablement != Enablement::Enabled && !is_unused {
                 units.push(TakenUnit {
