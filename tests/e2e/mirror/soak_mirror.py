@@ -242,6 +242,7 @@ def test_a_standby_whose_link_is_cut_during_a_copy_keeps_the_previous_snapshot(c
 def test_an_app_on_all_nodes_gets_changes_in_turn_and_only_by_command(hosts):
     first, second, third = cluster = hosts(3)
     install_shop(first)
+    first.sh("mkdir /srv/shop/cache")
     flags = "--mirror --database none --run-on all --set app.start_timeout=10s"
     token = set_up(first, init(first, 8080, flags))
     for host in second, third:
@@ -254,7 +255,8 @@ def test_an_app_on_all_nodes_gets_changes_in_turn_and_only_by_command(hosts):
     with repeating(lambda: get(second, ":9402/"), lambda: get(third, ":9402/")):
         run = "systemctl show -P InvocationID shop"
         before = second.sh(run)
-        first.sh("useradd -m ann; echo note >/home/ann/note")
+        first.sh("""echo page >/srv/shop/cache/front
+            useradd -m ann; echo note >/home/ann/note""")
         wait(second.sh, "runuser -u ann -- cat /home/ann/note")
         assert second.sh(run) == before
 

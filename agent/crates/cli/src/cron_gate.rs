@@ -4,7 +4,7 @@ use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use basic_agent_config::Environment;
+use basic_agent_config::{Environment, RunOn};
 use basic_agent_types::jobs::WriterStatus;
 
 use crate::CliError;
@@ -21,18 +21,19 @@ enum Verdict {
     Wait,
 }
 
-pub(super) fn execute(environment: &Environment) -> Result<(), CliError> {
+pub(super) fn execute(environment: &Environment, is_for_app: bool) -> Result<(), CliError> {
     let began = Instant::now();
     let is_booting = uptime().is_some_and(|time| time < WAIT_MAX);
     while began.elapsed() < WAIT_MAX {
         // After a boot, the agent's credentials may be missing as well as its API.
         let agent = Installed::open(&CredentialArgs::default(), environment);
-        // A rehearsal must not act in production's name.
-        if agent
-            .as_ref()
-            .is_ok_and(|agent| agent.loaded.config.node.is_rehearsal())
-        {
-            break;
+        if let Ok(settings) = agent.as_ref().map(|agent| &agent.loaded.config) {
+            if is_for_app && settings.run_on == RunOn::All {
+                return Ok(());
+            } else if !is_for_app && settings.node.is_rehearsal() {
+                // A rehearsal must not act in production's name.
+                break;
+            }
         }
         let answer = agent.and_then(|agent| Ok((agent.writer()?, agent.others()?.0)));
         let answer = answer

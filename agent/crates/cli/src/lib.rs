@@ -148,7 +148,11 @@ enum Command {
     MirrorHelper { request: std::path::PathBuf },
     /// Succeed if cron may start a command on this host.
     #[command(hide = true)]
-    CronGate,
+    CronGate {
+        /// Ask for the app, which may also run on all nodes and in a rehearsal.
+        #[arg(long)]
+        app: bool,
+    },
     /// Carry out a change of the settings for this host's agent.
     #[command(hide = true)]
     ApplySettings {
@@ -354,7 +358,7 @@ impl Cli {
                 .map_err(|error| CliError::Agent(error.into())),
             Command::MirrorHelper { request } => basic_agent_mirror::node::helper::serve(&request)
                 .map_err(|error| CliError::Agent(error.into())),
-            Command::CronGate => cron_gate::execute(&environment),
+            Command::CronGate { app } => cron_gate::execute(&environment, app),
             Command::Mirror(mirror) => mirror.execute(&environment, output),
             Command::TryServer { config } => installed::try_server(config),
             Command::ApplySettings { data_dir, id } => Ok(

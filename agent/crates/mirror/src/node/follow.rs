@@ -1,5 +1,6 @@
 //! A standby's side: installs the writer's snapshots, and has a whole one before its own app starts.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -112,7 +113,7 @@ impl Mirror {
             }
         }
         if !self.has(head)
-            && (self.is_ordered(head) || !self.runs_on_all() || self.leaves_app_alone(head))
+            && (self.is_ordered(head) || !self.runs_on_all() || self.leaves_app_alone(head).await?)
         {
             self.install_as_standby(head).await?;
         }
@@ -139,10 +140,29 @@ impl Mirror {
             .is_none_or(|own| own.equalized < head.equalized)
     }
 
-    /// Whether an app that runs on all nodes can go on serving here, because the snapshot changes none of its trees.
-    fn leaves_app_alone(&self, head: &Head) -> bool {
+    /// Whether an app that runs on all nodes can go on serving here, because it would notice no change in its trees.
+    async fn leaves_app_alone(self: &Arc<Self>, head: &Head) -> Result<bool> {
+        if !self.runs_on_all() || self.is_ordered(head) || head.trees.is_none() {
+            return Ok(false);
+        }
         let has_trees = (self.own.borrow().head.as_ref()).is_some_and(|own| own.has_trees_of(head));
-        has_trees && self.runs_on_all() && !self.is_ordered(head)
+        let differences = self.differences(head.index).await?;
+        Ok(has_trees || differences.count == differences.elsewhere)
+    }
+
+    /// The SQLite databases that this host's services had open at the last scan, with their logs.
+    fn databases_in_use(&self) -> Vec<PathBuf> {
+        let with_logs = |file: PathBuf| {
+            ["", "-journal", "-shm", "-wal"].map(|suffix| {
+                let mut name = file.clone().into_os_string();
+                name.push(suffix);
+                PathBuf::from(name)
+            })
+        };
+        self.open_databases()
+            .into_keys()
+            .flat_map(with_logs)
+            .collect()
     }
 
     async fn complete_pending(self: &Arc<Self>) -> Result<()> {
@@ -183,13 +203,17 @@ impl Mirror {
                 .head
                 .as_ref()
                 .is_none_or(|own| own.deployment != head.deployment);
-        let protected = self
+        let mut protected = self
             .locked(|this| snapshot::protected(&this.settings()))
             .await?;
         let data = snapshot::data_paths(&self.settings())?;
         let restarts = self.has_running_code()
-            && !self.leaves_app_alone(&head)
+            && !self.leaves_app_alone(&head).await?
             && self.differences(head.index).await?.count > 0;
+        if self.runs_on_all() {
+            // Each host runs such a service, which would go on writing to the replaced file.
+            protected.extend(self.databases_in_use());
+        }
         let writing = async {
             self.require_no_casualty(&head)?;
             self.update(|own| own.installing = Some(head.clone()));

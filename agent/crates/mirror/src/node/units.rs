@@ -45,6 +45,7 @@ pub(super) fn of_team(
         |path| index.has(path),
         &(&previous.services | &services::gated()),
         &(&previous.initial_services() | &retained.services),
+        &settings.dismiss,
     )?;
     services.retain(|unit| !others.contains(unit) && !timers.values().any(|other| other == unit));
     // The app may call such a service on each of its hosts.

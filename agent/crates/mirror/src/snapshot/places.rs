@@ -166,7 +166,7 @@ impl Scope {
                 .any(|above| scope.excluded.contains(above) || above != root && all.contains(above))
         });
         scope.roots.extend(ignored_code(settings));
-        scope.add_output_directories();
+        scope.add_roots_output_directories();
         Ok((scope, omitted))
     }
 }

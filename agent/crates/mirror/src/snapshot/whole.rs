@@ -16,6 +16,8 @@ use crate::error::{Error, Result, about};
 use crate::system::System;
 
 const LOGS: &str = "/var/log";
+/// The group that may read the logs. It has this number in every distribution.
+const ADM_GROUP: u32 = 4;
 /// `useradd` gives no account a higher number.
 const ACCOUNT_ID_MAX: u32 = 60_000;
 const LARGEST_NAMED: usize = 8;
@@ -26,22 +28,33 @@ impl Scope {
     /// Extends it from the app's trees to the whole server. The caller completes the system.
     pub(crate) fn widen(&mut self, uses_cron: bool) {
         self.system = Some(System::with_cron(uses_cron));
-        let prepared = self
+        self.add_output_directories(|_| true);
+        let of_logs = self
             .directories
             .iter()
             .filter(|path| path.starts_with(LOGS));
-        self.log_files = prepared.flat_map(|path| prepared_logs(path)).collect();
+        self.log_files = of_logs.flat_map(|path| prepared_logs(path)).collect();
+    }
+
+    /// For a snapshot without accounts, whose other hosts may lack any owner but root.
+    pub(super) fn add_roots_output_directories(&mut self) {
+        self.add_output_directories(|path| {
+            path.metadata()
+                .is_ok_and(|found| found.uid() == 0 && [0, ADM_GROUP].contains(&found.gid()))
+        });
     }
 
     /// Adds the directories for logs and caches, without their content. A program creates only its files there.
-    pub(super) fn add_output_directories(&mut self) {
+    fn add_output_directories(&mut self, is_wanted: impl Fn(&Path) -> bool) {
         // With a directory of its own, journald would begin to store its log on the disk.
-        let is_shared =
-            |path: &PathBuf| !matches!(file_name(path), "" | "journal" | "private" | "basic-agent");
+        let is_shared = |path: &PathBuf| {
+            !matches!(file_name(path), "" | "journal" | "private" | "basic-agent")
+                && is_wanted(path)
+        };
         let mut of_logs = Vec::from_iter(children(LOGS.as_ref()).filter(is_shared));
         let nested = of_logs.iter().flat_map(|path| children(path));
         of_logs.extend(Vec::from_iter(nested.filter(is_shared)));
-        of_logs.push(LOGS.into());
+        of_logs.extend(is_wanted(LOGS.as_ref()).then(|| LOGS.into()));
         self.directories.extend(of_logs);
         self.directories
             .extend(children("/var/cache".as_ref()).filter(is_shared));

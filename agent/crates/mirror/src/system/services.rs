@@ -31,6 +31,8 @@ pub const MAIL_RELAYS: [&str; 4] = [
     "opensmtpd.service",
     "postfix.service",
 ];
+/// A host may need such a service for its network or its operator, as with a VPN, a resolver or a monitoring agent.
+const HOSTS_SECTIONS: [&str; 3] = ["admin", "kernel", "net"];
 /// Their containers belong to the host.
 const ENGINES: [&str; 3] = ["containerd.service", "docker.service", "podman.service"];
 
@@ -50,6 +52,7 @@ pub(crate) fn enabled(
     is_teams: impl Fn(&Path) -> bool,
     known: &Services,
     basic: &Services,
+    dismissed: &[String],
 ) -> Result<Services> {
     let mut services = Services::new();
     for unit in at_boot() {
@@ -57,7 +60,7 @@ pub(crate) fn enabled(
         let counts = if known.contains(&unit) {
             true
         } else if is_own || !basic.contains(&unit) {
-            property(&unit, "SubState")? == "running" && (is_own || is_movable(&unit)?)
+            property(&unit, "SubState")? == "running" && (is_own || is_movable(&unit, dismissed)?)
         } else {
             false
         };
@@ -67,12 +70,21 @@ pub(crate) fn enabled(
 }
 
 /// Whether a package's service can run on any writer. A database server needs its own replication, and so has no provider here.
-fn is_movable(unit: &str) -> Result<bool> {
+fn is_movable(unit: &str, dismissed: &[String]) -> Result<bool> {
     if ENGINES.contains(&unit) || MAIL_RELAYS.contains(&unit) {
         return Ok(false);
     }
     let packages = dpkg::providers(&[file_name_of(unit)].into(), &BTreeSet::new())?;
-    Ok(packages.iter().any(|name| !hosts_own::has_package(name)))
+    let status = dpkg::text(dpkg::STATUS)?;
+    let is_servers = |stanza: &dpkg::Stanza<'_>| {
+        !hosts_own::has_package(stanza.name())
+            && !HOSTS_SECTIONS.contains(&stanza.section())
+            && !dismissed.contains(&format!("package:{}", stanza.name()))
+    };
+    Ok(
+        dpkg::stanzas(&status)
+            .any(|stanza| packages.contains(stanza.name()) && is_servers(&stanza)),
+    )
 }
 
 /// The services that have the drop-in on this host.
@@ -91,7 +103,8 @@ pub(crate) fn follow(wanted: &Services) -> Result<()> {
     }
     set_gates(wanted)?;
     for unit in wanted {
-        if !Path::new(ENABLED).join(unit).is_symlink() {
+        // A package that this host lacks is reported as such.
+        if !Path::new(ENABLED).join(unit).is_symlink() && property(unit, "LoadState")? == "loaded" {
             run(&systemctl(&["add-wants", "--", TARGET, unit]))?;
         }
     }

@@ -25,7 +25,7 @@ const TEAM_DIRECTORIES: [&str; 3] = [
     "/usr/lib/systemd/system",
 ];
 const PREFIX: &str = "basic-agent-";
-pub const GATE: &str = "# Written by basic-agent: this service runs only on the cluster's writer.
+const GATE: &str = "# Written by basic-agent: this service runs only on the cluster's writer.
 [Service]
 ExecCondition=+/usr/bin/env -i PATH=/usr/local/bin:/usr/bin basic-agent cron-gate
 ";

@@ -4,8 +4,7 @@
 
 use std::path::Path;
 
-use basic_agent_config::{Config, RunOn};
-use basic_agent_mirror::system::timers::GATE;
+use basic_agent_config::Config;
 use basic_os::host::units::{full_name, is_user_manager};
 
 use super::host_file::HostFile;
@@ -13,6 +12,10 @@ use super::service::daemon_reload;
 use crate::error::Result;
 
 const LINGERING_USERS: &str = "/var/lib/systemd/linger";
+const GATE: &str = "# Written by basic-agent: the app starts only on a host that may run it.
+[Service]
+ExecCondition=+/usr/bin/env -i PATH=/usr/local/bin:/usr/bin basic-agent cron-gate --app
+";
 /// PAM sets this variable only on a host that has `libpam-systemd`.
 const RUNTIME_DIRECTORY: &str = "[Service]\nEnvironment=XDG_RUNTIME_DIR=/run/user/%i\n";
 
@@ -43,9 +46,9 @@ pub(super) fn files(settings: &Config) -> Result<Vec<HostFile>> {
         .collect()
 }
 
-/// The drop-in that lets it start only on the writer, unless the host has that.
+/// The drop-in that lets it start only where the app runs, unless the host has that.
 pub(super) fn gate(settings: &Config) -> Result<Option<HostFile>> {
-    let Some(unit) = unit_of(settings).filter(|_| settings.run_on == RunOn::Writer) else {
+    let Some(unit) = unit_of(settings) else {
         return Ok(None);
     };
     drop_in(
