@@ -66,7 +66,9 @@ def run_under_the_service(machines, compose, engine_units):
     drop_in(first, "basic-agent", "ExecStartPre=/bin/false")
     first.write("/etc/cron.d/shop", CRONTAB)
     first.sh("systemctl enable cron")
-    said = first.sh(init(first, APP), code=1)
+    # Each host has its own copy of the project here. mirror/soak_compose.py has the mirror.
+    without_mirror = init(first, APP, "--set app.mirror=false")
+    said = first.sh(without_mirror, code=1)
     assert "the set-up is undone" in said
     assert "cron.d/shop:1 dumps a database" in said and "cron.d/shop:2 is not taken over" in said
     assert "cron.d/shop:3" not in said
@@ -74,7 +76,7 @@ def run_under_the_service(machines, compose, engine_units):
     assert first.sh("ls -A /srv/shop").split() == [".env", "app.py", "compose.yaml"]
     drop_in(first, "basic-agent")
 
-    token = set_up(first, init(first, APP))
+    token = set_up(first, without_mirror)
     wait(lambda: "cron.d/shop:2 runs outside the agent" in first.sh("basic-agent status", None))
     first.sh("sed -i '2s/root/& basic-agent database writer --check \\&\\&/' /etc/cron.d/shop")
     for machine in others:

@@ -33,7 +33,8 @@ def set_up(team):
     # A web server that serves the uploads as another account must reach them on every host.
     third.sh("chmod 700 /srv/shop /srv/shop/media; chown root: /srv/shop/media")
     type_in(third, page.example("basic-agent join"), replies)
-    assert third.sh("stat -c '%a %U' /srv/shop /srv/shop/media") == "711 shop\n755 shop\n"
+    modes = "stat -c '%a %U' /srv/shop /srv/shop/media"
+    wait(lambda: third.sh(modes) == first.sh(modes) == "755 shop\n755 shop\n")
     team.check("clustered")
     wait(type_in, first, readme.example("basic-agent status"))
     wait(type_in, second, start.example("basic-agent status"))

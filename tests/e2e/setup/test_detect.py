@@ -367,7 +367,11 @@ def test_of_two_databases_the_operator_chooses_and_the_other_stays_here(host, da
     connect = f"connection = socket.create_connection(('127.0.0.1', {db.port}))"
     # The server closes a connection that does not log in.
     host.shop.start("db = database('shop.db')", f"global connection; {connect}")
-    assert_refused(host, "several databases", "shop.db", str(db.port), "--database")
+    # On the writer alone, both would be replicated.
+    said = host.shop.detect("init", "--run-on=all", code=1)
+    assert all(
+        word in said for word in ("several databases", "shop.db", str(db.port), "--database")
+    )
     host.shop.detect("init", f"--database=sqlite:{host.shop.home}/shop.db")
     [store] = host.shop.settings()["stores"].values()
     assert store["node"] == host.shop.node.name and f"127.0.0.1:{db.port}" in store["addresses"]
