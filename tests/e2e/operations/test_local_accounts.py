@@ -75,7 +75,9 @@ def test_one_command_closes_all_nodes_and_the_audit_log_names_the_account(agents
     assert first.cli("access close") == "closed: n1, n2\n"
     assert status_for(OTHER, second, "GET /v1/backup") == 401
     second.kill()
-    assert "not confirmed" in first.cli("access close", code=1)
+    # The write itself times out, if n1 has not yet noticed that n2 is gone.
+    said = first.cli("access close", code=1)
+    assert "not confirmed" in said or "did not confirm the write" in said
     second.start()
     assert wait(status_for, OTHER, second, "GET /v1/backup") == 401
     wait(first.cli, "access open")

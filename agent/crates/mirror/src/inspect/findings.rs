@@ -50,7 +50,7 @@ pub(crate) fn connection(settings: &Config, connection: &Connection) -> Option<F
         (_, true) if is_kept(settings, address) => return None,
         (false, true) if is_relayed(settings, connection) => return None,
         (false, true) if *service == Service::Redis && settings.redis.is_none() && settings.compose.is_none() => finding.next(format!(
-            "run {} on the writer, whose data becomes the cluster's. Without a service, set [redis] url and data_dir on all nodes",
+            "run {} on the writer, whose data becomes the cluster's. Without a service, set [redis] url and data_dir on all nodes. Or point every node's app to one Redis server",
             advice::configure("--add-database", &advice::quoted(address.to_string().as_ref()))
         )),
         (false, true) if *service == Service::Redis => {
