@@ -26,15 +26,16 @@ def set_up(team):
         type_in(first, before.example(words))
     type_in(first, before.example("ping", {"-c 5": "-c 1"}))
 
-    init = page.example("basic-agent init", {"10.0.0.1": first.address})
+    # This team prepares and changes each host itself, for which the page names this option.
+    by_hand = {"--service": "--service --set app.mirror=false"}
+    init = page.example("basic-agent init", {"10.0.0.1": first.address} | by_hand)
     interrupt(first, init)
     replies = with_token(type_in(first, init))
     type_in(second, page.example("basic-agent join"), replies)
     # A web server that serves the uploads as another account must reach them on every host.
     third.sh("chmod 700 /srv/shop /srv/shop/media; chown root: /srv/shop/media")
     type_in(third, page.example("basic-agent join"), replies)
-    modes = "stat -c '%a %U' /srv/shop /srv/shop/media"
-    wait(lambda: third.sh(modes) == first.sh(modes) == "755 shop\n755 shop\n")
+    assert third.sh("stat -c '%a %U' /srv/shop /srv/shop/media") == "711 shop\n755 shop\n"
     team.check("clustered")
     wait(type_in, first, readme.example("basic-agent status"))
     wait(type_in, second, start.example("basic-agent status"))
