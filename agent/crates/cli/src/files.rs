@@ -1,6 +1,7 @@
 //! The `config` commands for shared files.
 
 mod edit;
+mod patience;
 mod render;
 
 use std::num::NonZeroU64;

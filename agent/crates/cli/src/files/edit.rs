@@ -14,6 +14,7 @@ use basic_agent_types::files::{
 use bytes::Bytes;
 use clap::Args;
 
+use super::patience::Patience;
 use super::{File, json, render};
 use crate::CliError;
 use crate::client::{Client, ClientError, Response, Target};
@@ -106,7 +107,7 @@ pub(crate) struct Change {
     /// The author [default: $USER or $LOGNAME]
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
-    /// How long to wait for the nodes to apply the change; 0s returns at once.
+    /// How long to wait for the next node to apply the change; 0s returns at once.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
     wait: Duration,
 }
@@ -269,7 +270,7 @@ impl Rollback {
             .post(target, json(&FileRollback { version: None }))
             .await?;
         self.change.finish(file, &response, client, output).await?;
-        let began = Instant::now();
+        let mut patience = Patience::new(self.change.wait);
         while !self.change.wait.is_zero() {
             let pending = listeners()
                 .await?
@@ -278,7 +279,7 @@ impl Rollback {
             let nodes = Vec::from_iter(pending.map(|it| it.node));
             if nodes.is_empty() {
                 break;
-            } else if began.elapsed() >= self.change.wait {
+            } else if patience.has_run_out(nodes.len(), Instant::now()) {
                 return fail(
                     output,
                     format!(
@@ -393,7 +394,7 @@ impl Change {
         if self.wait.is_zero() || version.deleted || version.state == ReleaseState::Aborted {
             return Ok(());
         }
-        let began = Instant::now();
+        let (began, mut patience) = (Instant::now(), Patience::new(self.wait));
         loop {
             let mut all: FileListeners = client.get(file.at("listeners")).await?.json()?;
             all.listeners.retain(|each| {
@@ -440,7 +441,7 @@ impl Change {
             // At first, a failure may still be that of the previous version.
             if applied == total
                 || (applied + failed >= total && began.elapsed() > 5 * POLL_INTERVAL)
-                || began.elapsed() >= self.wait
+                || patience.has_run_out(total - applied, Instant::now())
             {
                 let partly = all
                     .listeners
@@ -454,6 +455,9 @@ impl Change {
                         applied.saturating_sub(partly),
                         began.elapsed()
                     ));
+                }
+                if applied + failed < total {
+                    output.remark("the other nodes go on applying it; `basic-agent config listeners` shows their progress");
                 }
                 if partly > 0 {
                     output.remark("warning: to end an override, remove the key from that node's own file, and run `basic-agent reload` there");
