@@ -282,6 +282,33 @@ impl Tree {
         Ok(())
     }
 
+    /// Watches the directory `top` and those below it. It examines no file, and so takes a fraction of a walk's time.
+    pub(crate) fn watch_below(&self, top: &[u8]) -> io::Result<()> {
+        let mut directories = vec![top.to_vec()];
+        while let Some(key) = directories.pop() {
+            if self.ignore.covers_contents(&key) {
+                continue;
+            }
+            let directory = self.root.directory(&key)?;
+            self.watcher.add(&key, &directory)?;
+            for item in Dir::read_from(&directory)? {
+                let item = item?;
+                let name = item.file_name().to_bytes();
+                match item.file_type() {
+                    _ if matches!(name, b"." | b"..") => {}
+                    // Some file systems do not list the types.
+                    FileType::Unknown => return Err(io::ErrorKind::Unsupported.into()),
+                    FileType::Directory => {
+                        let child = join(&key, name);
+                        directories.extend((!self.ignore.covers(&child)).then_some(child));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Removes what a crash left of incoming files. No session may be running.
     pub(crate) fn remove_staged(&self) -> io::Result<()> {
         let prefix = self.staging_prefix();

@@ -108,6 +108,11 @@ fn follow(tree: &Tree) -> io::Result<()> {
         if work.is_root_gone || is_replaced {
             return refill(tree, "the directory was removed, unmounted or replaced");
         }
+        // After an error, responses wait for the whole scan, which reports it.
+        let mut trees = work.changes.iter().filter(|(_, change)| change.is_tree);
+        if trees.all(|(key, _)| tree.watch_below(key).is_ok()) {
+            tree.watcher.record_watched(work.ticket);
+        }
         let (files_before, head_before) = (tree.index().summary.files, *tree.head.borrow());
         let mut is_complete = true;
         for (key, _) in &work.changes {

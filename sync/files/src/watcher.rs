@@ -122,7 +122,7 @@ struct State {
     /// Files that were written and not closed yet.
     open: HashMap<Key, Writes>,
     ticket: u64,
-    /// Until this ticket is finished, some directory may have no watch.
+    /// Until the scanner has taken this ticket, some directory may have no watch.
     unwatched_until: u64,
     awaited: u64,
     taken_awaited: u64,
@@ -397,12 +397,19 @@ impl Watcher {
         }
     }
 
-    pub(crate) fn finish(&self, ticket: u64) {
+    /// Notes that the directories that have appeared up to `ticket` have their watches. A request that begins from now on
+    /// causes events there, so one that causes none need not wait until their files are recorded and copied.
+    pub(crate) fn record_watched(&self, ticket: u64) {
         let mut state = self.state.lock();
         if (1..=ticket).contains(&state.unwatched_until) {
             (state.unwatched_until, state.last_change) = (0, self.micros(Instant::now()) + 1);
             self.last_change.store(state.last_change, SeqCst);
         }
+    }
+
+    pub(crate) fn finish(&self, ticket: u64) {
+        self.record_watched(ticket);
+        let mut state = self.state.lock();
         state.purge = None;
         state.writes.retain(|write| write.ticket > ticket);
         self.finished

@@ -49,6 +49,27 @@ async fn every_kind_of_path_is_everywhere_when_its_response_is_released() {
 }
 
 #[tokio::test]
+async fn an_import_delays_only_the_requests_that_may_have_written() {
+    let cluster = Cluster::start(2).await;
+    let import = cluster.home.path().join("import");
+    write(&import.join("deep/below/film"), "").unwrap();
+    // The scanner reads this sparse file for as long as the test lasts.
+    let film = File::create(import.join("deep/below/film")).unwrap();
+    film.set_len(1 << 40).unwrap();
+    let (node, before) = (cluster.node(0), Instant::now());
+    fs::rename(&import, cluster.root(0).join("import")).unwrap();
+    let is_released = || node.is_untouched(Instant::now(), true);
+    until("a later request is released", is_released).await;
+    assert!(!node.is_untouched(before, true));
+    let sent = Instant::now();
+    write(&cluster.root(0).join("import/deep/below/upload"), "new").unwrap();
+    assert!(!node.is_untouched(sent, true));
+    film.set_len(0).unwrap();
+    assert_eq!(node.hold_here(sent, true).await, Outcome::Replicated);
+    assert_eq!(cluster.read(1, "import/deep/below/upload").unwrap(), "new");
+}
+
+#[tokio::test]
 async fn an_open_file_waits_until_it_is_closed() {
     let cluster = Cluster::start(2).await;
     let mut file = File::create(cluster.root(0).join("growing")).unwrap();
