@@ -10,7 +10,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -36,6 +36,9 @@ use basic_peer::{Connector, Protocol};
 const LOCAL_POOLS: usize = 8;
 /// The longest request that is sent before the app has accepted. It fits every stream's first window.
 const EARLY_BYTES_MAX: usize = 32 * 1024;
+/// The connections to one port of a node that may await its response at once. Further clients wait here, so that a busy
+/// node serves the connections that it has before it opens new ones. At a round-trip time of 50 ms, it allows 5,000 a second.
+const OPENING_MAX: usize = 256;
 
 /// The tunnels to apps that are reachable only through their agents.
 pub(crate) struct Tunnels {
@@ -72,6 +75,7 @@ impl Tunnels {
                 local: Default::default(),
                 shared: Mutex::default(),
                 is_tls: AtomicBool::default(),
+                opening: parking_lot::Mutex::default(),
             });
             self.known.retain(|_, known| known.strong_count() > 0);
             self.known.insert(name, Arc::downgrade(&client));
@@ -104,7 +108,7 @@ impl PortTunnels {
         &self,
         member: &Member,
         port: u16,
-        from: std::net::IpAddr,
+        from: IpAddr,
     ) -> io::Result<Box<dyn Stream>> {
         let client = {
             let (tunnels, kept) = &mut *self.state.lock();
@@ -112,12 +116,7 @@ impl PortTunnels {
             kept.insert(member.id.clone(), client.clone());
             client
         };
-        let mut request = connection::request(HttpVersion::Http1);
-        request.headers_mut().insert(PORT, port.into());
-        let from = HeaderValue::try_from(from.to_string()).expect("an address is printable");
-        request.headers_mut().insert(connection::CLIENT, from);
-        let (tunnel, _) = client.request(request, &[]).await?;
-        Ok(Box::new(tunnel))
+        client.connect_port(port, from).await
     }
 }
 
@@ -132,6 +131,8 @@ struct TunnelClient {
     shared: Mutex<Vec<Connection>>,
     /// Whether the app speaks TLS, as its agent last reported.
     is_tls: AtomicBool,
+    /// Each port has its own queue, so that a slow service delays only its own clients.
+    opening: parking_lot::Mutex<HashMap<u16, Arc<Semaphore>>>,
 }
 
 /// A connection to the agent.
@@ -147,6 +148,18 @@ impl Connection {
 }
 
 impl TunnelClient {
+    async fn connect_port(&self, port: u16, from: IpAddr) -> io::Result<Box<dyn Stream>> {
+        let new = || Arc::new(Semaphore::new(OPENING_MAX));
+        let queue = self.opening.lock().entry(port).or_insert_with(new).clone();
+        let _turn = queue.acquire().await.map_err(io::Error::other)?;
+        let mut request = connection::request(HttpVersion::Http1);
+        request.headers_mut().insert(PORT, port.into());
+        let from = HeaderValue::try_from(from.to_string()).expect("an address is printable");
+        request.headers_mut().insert(connection::CLIENT, from);
+        let (tunnel, _) = self.request(request, &[]).await?;
+        Ok(Box::new(tunnel))
+    }
+
     /// Reserves capacity for one more stream.
     async fn reserve(&self) -> io::Result<(SendRequest<Bytes>, OwnedSemaphorePermit)> {
         let current = Handle::current();

@@ -14,8 +14,8 @@ use crate::rules::SOURCE_PORTS_END;
 
 /// A connection must differ from the visitor's own ones to the same address, or the kernel would mix up their packets. No
 /// client uses the first range. The second is for an address with very many connections, and only some gateways use it.
-const SOURCE_PORTS: [Range<u16>; 2] = [1..1024, 10_000..SOURCE_PORTS_END];
-const ATTEMPTS_PER_RANGE: usize = 24;
+/// Each range has its number of attempts.
+const SOURCE_PORTS: [(Range<u16>, usize); 2] = [(1..1024, 8), (10_000..SOURCE_PORTS_END, 24)];
 /// A private address that a default route covers.
 const STRANGER: Ipv4Addr = Ipv4Addr::new(10, 255, 255, 254);
 /// What to do if connections from a foreign address get no response.
@@ -64,8 +64,9 @@ async fn connect_from(
     server: SocketAddr,
     prepare: impl Fn(SockRef<'_>) -> io::Result<()>,
 ) -> io::Result<TcpStream> {
-    for attempt in 0..SOURCE_PORTS.len() * ATTEMPTS_PER_RANGE {
-        let port = rand::random_range(SOURCE_PORTS[attempt / ATTEMPTS_PER_RANGE].clone());
+    let ranges = SOURCE_PORTS.map(|(range, attempts)| std::iter::repeat_n(range, attempts));
+    for range in ranges.into_iter().flatten() {
+        let port = rand::random_range(range);
         // A socket whose two ends are equal would connect to itself.
         if port == server.port() {
             continue;

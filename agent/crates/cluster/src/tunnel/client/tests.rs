@@ -25,6 +25,7 @@ fn client(secret: &str, of: &str, peer: SocketAddr) -> TunnelClient {
         local: Default::default(),
         shared: Mutex::default(),
         is_tls: AtomicBool::default(),
+        opening: parking_lot::Mutex::default(),
     }
 }
 
@@ -158,6 +159,38 @@ async fn many_app_connections_share_a_few_tunnel_connections() {
     }
     let _one = soon(client.connect(HttpVersion::Http1)).await.unwrap();
     assert_eq!(client.local[0].1.lock().await.len(), 1);
+}
+
+#[tokio::test]
+async fn a_burst_waits_at_its_own_node_and_delays_no_other_port() {
+    const BUSY_PORT: u16 = 80;
+    let (app, relay, stop) = app().await;
+    let (attempts, gate) = (watch::Sender::new(0), watch::Sender::new(false));
+    let (counting, opening) = (attempts.clone(), gate.clone());
+    let relay = Arc::into_inner(relay).unwrap();
+    let relay = relay.with_ports(Arc::new(move |port, _| {
+        let mut gate = opening.subscribe();
+        counting.send_modify(|count| *count += usize::from(port == BUSY_PORT));
+        Box::pin(async move {
+            drop(gate.wait_for(|is_open| *is_open || port != BUSY_PORT).await);
+            Ok(Box::new(tokio::io::duplex(1).0) as Box<dyn Stream>)
+        })
+    }));
+    let agent = Agent::listen((Ipv4Addr::LOCALHOST, 0).into(), app, relay, stop);
+    let client = client("one", "n2", agent.peer);
+    let connect = |port| client.connect_port(port, Ipv4Addr::LOCALHOST.into());
+    let burst =
+        futures_util::future::try_join_all((0..2 * OPENING_MAX).map(|_| connect(BUSY_PORT)));
+    let watching = async {
+        let mut attempts = attempts.subscribe();
+        drop(attempts.wait_for(|count| *count >= OPENING_MAX).await);
+        // Without a limit, this one would follow the whole burst.
+        connect(22).await.unwrap();
+        assert_eq!(*attempts.borrow(), OPENING_MAX);
+        gate.send_replace(true);
+    };
+    let (streams, ()) = soon(async { tokio::join!(burst, watching) }).await;
+    assert_eq!(streams.unwrap().len(), 2 * OPENING_MAX);
 }
 
 #[tokio::test]
