@@ -26,8 +26,6 @@ use crate::probing::{Fault, Head, Prober, may_be_cached, uncached};
 
 const STARTUP_INTERVAL: Duration = Duration::from_millis(200);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// An app whose slow responses have paused for this long is no longer working through a queue.
-const RUSH_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// How often a passing check is repeated past a web server's cache. Each repetition may add an entry to that cache.
 const UNCACHED_INTERVAL: Duration = Duration::from_secs(4);
 
@@ -151,7 +149,7 @@ impl Service {
             Err(fault)
                 if fault.symptom == Symptom::Unavailable && life.phase() == Phase::Starting =>
             {
-                fault.is_own = fault.is_own || self.serves_page().await == Some(true);
+                fault.is_own = fault.is_own || self.serves_page(fault.symptom).await == Some(true);
             }
             _ => {}
         }
@@ -318,11 +316,9 @@ impl Service {
         false
     }
 
-    /// Waits while the forwarded connections get slow responses, for up to `busy_timeout`. The probe is then in the same queue.
-    /// Quick responses prove nothing, because a web server has those without the app.
+    /// Waits during a rush, for up to `busy_timeout`.
     async fn outlast_rush(&self, began: Instant) {
-        let slow = &self.context.forwarded.slow_responses;
-        while slow.has_one_within(RUSH_PAUSE_MAX) && began.elapsed() < self.context.busy_timeout() {
+        while self.is_in_rush() && began.elapsed() < self.context.busy_timeout() {
             self.update(|state| state.life.wait());
             sleep(PROGRESS_INTERVAL).await;
         }

@@ -30,6 +30,10 @@ const INTERVAL_MAX: Duration = Duration::from_secs(600);
 const TROUBLE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a decision waits for the page, unless `[app] probe_timeout` is longer.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same if the app responds to its health check, and so is probably only slow.
+const RESPONDING_WITNESS_TIMEOUT: Duration = Duration::from_secs(8);
+/// An app whose slow responses have paused for this long is no longer working through a queue.
+const RUSH_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// A response that takes this long, while the health check does not pass either, is no page for a visitor.
 const OUTAGE_MIN: Duration = Duration::from_secs(3);
 /// Visitors are held during a start, which is an outage only if it takes this long.
@@ -77,6 +81,23 @@ struct Request {
     visits: watch::Sender<Visits>,
 }
 
+/// How long a decision waits for the page if the app shows no other progress.
+fn first_wait(symptom: Symptom) -> Duration {
+    match symptom {
+        Symptom::Unavailable | Symptom::Error => RESPONDING_WITNESS_TIMEOUT,
+        _ => WITNESS_TIMEOUT,
+    }
+}
+
+/// A page that has not arrived in time counts as not served.
+fn is_served(outcome: Option<&Outcome>) -> Option<bool> {
+    match outcome {
+        Some(Outcome::Served) => Some(true),
+        Some(Outcome::Inconclusive) => None,
+        _ => Some(false),
+    }
+}
+
 impl Service {
     /// Returns only if this is not the app.
     pub(super) async fn watch_page(&self) {
@@ -92,18 +113,29 @@ impl Service {
         }
     }
 
-    /// Whether the app produces its front page now. `None` if that page shows nothing about the app.
-    pub(crate) async fn serves_page(&self) -> Option<bool> {
-        let limit = self.context.settings.borrow().app.probe_timeout;
-        self.serves_page_within(limit.max(WITNESS_TIMEOUT)).await
+    /// Whether the app, whose health check has this symptom, produces its front page. `None` if that page shows nothing
+    /// about the app.
+    pub(crate) async fn serves_page(&self, symptom: Symptom) -> Option<bool> {
+        let probe_timeout = self.context.settings.borrow().app.probe_timeout;
+        let mut limit = first_wait(symptom).max(probe_timeout);
+        loop {
+            let outcome = self.next_visit(limit).await;
+            if outcome.is_some() || !self.is_in_rush() || limit >= self.context.busy_timeout() {
+                return is_served(outcome.as_ref());
+            }
+            limit += TROUBLE_INTERVAL;
+        }
     }
 
     pub(super) async fn serves_page_within(&self, limit: Duration) -> Option<bool> {
-        match self.next_visit(limit).await {
-            Some(Outcome::Served) => Some(true),
-            Some(Outcome::Inconclusive) => None,
-            _ => Some(false),
-        }
+        is_served(self.next_visit(limit).await.as_ref())
+    }
+
+    /// Whether the app is working through a queue, in which the agent's requests wait too. Quick responses prove nothing,
+    /// because a web server has those without the app.
+    pub(super) fn is_in_rush(&self) -> bool {
+        let slow = &self.context.forwarded.slow_responses;
+        slow.has_one_within(RUSH_PAUSE_MAX)
     }
 
     /// Whether a request for the front page fails now. One that is merely slow does not.

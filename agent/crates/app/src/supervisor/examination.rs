@@ -79,8 +79,10 @@ impl Supervisor {
         while let Some((service, symptom)) = self.trouble() {
             // A lock counts only once it has lasted, and visitors' responses need time to add up.
             sleep(INTERVAL).await;
-            let (serves_page, responses) =
-                tokio::join!(self.app().serves_page(), self.count_responses(&mut tally));
+            let (serves_page, responses) = tokio::join!(
+                self.app().serves_page(symptom),
+                self.count_responses(&mut tally)
+            );
             let evidence = Evidence {
                 has_lock_wait: self.has_lock_wait().await,
                 symptom,
