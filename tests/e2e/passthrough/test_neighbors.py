@@ -93,8 +93,16 @@ def test_visitors_get_through_beside_a_vpn_and_never_around_the_agent(site_behin
         host.sh(f"ip rule delete {FOREIGN_RULE}")
     wait_settled(site.hosts)
 
-    # Without its agent, a host refuses visitors, also after a boot has cleared the kernel's rules.
+    # A host refuses visitors while its agent is frozen, and no longer.
     [standby] = set(site.hosts) - {wait_writer(site.hosts, "shop")}
+    agent = standby.sh("systemctl show -P MainPID basic-agent").strip()
+    standby.sh(f"kill -STOP {agent}")
+    wait(lambda: send(site, standby).status == REFUSED)
+    standby.sh(f"kill -CONT {agent}")
+    wait(lambda: send(site, standby).status == 200)
+    assert standby.sh("systemctl show -P MainPID basic-agent").strip() == agent
+
+    # Without its agent, it refuses them too, also after a boot has cleared the kernel's rules.
     standby.sh("systemctl stop basic-agent")
     boot = "nft flush ruleset; systemctl daemon-reload; systemctl start basic-agent-ports"
     for command in "true", boot:

@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use super::boot_rules;
 use super::firewall::{Firewall, Listings};
-use super::rules::{self, Rules};
+use super::rules::{self, Admission, Rules};
+use super::standstill::{self, Standstill};
 use basic_os::host::units::run;
 
 const DIRECTORY: &str = "/run/basic-agent-network";
@@ -37,6 +38,8 @@ const PROPERTIES: [&str; 5] = [
 ];
 /// How often the keeper checks that its agent still runs, and tries again after a failure.
 const TICK: Duration = Duration::from_secs(2);
+/// How often it checks whether a frozen agent runs again.
+const THAW_INTERVAL: Duration = Duration::from_millis(200);
 /// The kernel announces changes. This is for an announcement that is lost.
 const CHECK_INTERVAL: Duration = basic_os::unit::SAFETY_POLL;
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,6 +54,7 @@ enum Request {
     Check(Rules),
     Remove,
     /// Keeps them in place until that agent has ended. They stay afterwards, so that visitors wait through its restart.
+    /// While the agent is frozen, they refuse new visitors.
     Keep(Rules, Process),
 }
 
@@ -182,19 +186,30 @@ fn keep_in_place(rules: &Rules, agent: Process) -> io::Result<()> {
     let mut listing = None;
     let mut checked = Instant::now();
     let mut has_changed = false;
+    let (mut standstill, mut admission) = (Standstill::default(), Admission::Diverted);
     while state.agent.is_alive() {
+        let is_frozen = standstill.observe(standstill::counters(state.agent.pid), Instant::now());
+        let wanted = if is_frozen {
+            Admission::Refused
+        } else {
+            Admission::Diverted
+        };
+        if std::mem::replace(&mut admission, wanted) != wanted {
+            (listing, has_changed) = (None, true);
+        }
         if has_changed || state.outcome != Some(Ok(())) || checked.elapsed() > CHECK_INTERVAL {
             checked = Instant::now();
             state.outcome = Some(
                 rules
-                    .ensure(&mut listing)
+                    .ensure(admission, &mut listing)
                     .and_then(|()| rules.install_for_boot())
                     .map_err(|error| error.to_string()),
             );
             report(&state)?;
             thread::sleep(POLL_INTERVAL);
         }
-        has_changed = changes.recv_timeout(TICK).is_ok();
+        let pause = if is_frozen { THAW_INTERVAL } else { TICK };
+        has_changed = changes.recv_timeout(pause).is_ok();
     }
     Ok(())
 }

@@ -37,4 +37,5 @@ pub mod ports;
 pub mod renewal;
 pub mod rules;
 pub mod server;
+mod standstill;
 pub mod watch;

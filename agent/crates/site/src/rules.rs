@@ -73,6 +73,15 @@ pub struct Rules {
     closed_udp: BTreeSet<u16>,
 }
 
+/// What happens to a visitor's new connection.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Admission {
+    /// The agent gets it, if it listens.
+    Diverted,
+    /// It is refused, so that the visitor tries another address. Open connections are still diverted.
+    Refused,
+}
+
 impl Rules {
     /// `None` unless this node passes ports through.
     pub fn of(settings: &Config) -> Option<Self> {
@@ -99,15 +108,19 @@ impl Rules {
 
     /// Has the kernel check them, and changes nothing.
     pub fn check(&self) -> io::Result<()> {
-        run("nft", &["--check", &self.script()])?;
+        run("nft", &["--check", &self.script(Admission::Diverted)])?;
         for family in families() {
             run("ip", &[family, "rule", "show"])?;
         }
         Ok(())
     }
 
-    /// Puts back what is missing. `listing` is how the table was listed when it was last loaded.
-    pub(super) fn ensure(&self, listing: &mut Option<String>) -> io::Result<()> {
+    /// Puts back what is missing. `listing` is how the table was listed when it was last loaded with this admission.
+    pub(super) fn ensure(
+        &self,
+        admission: Admission,
+        listing: &mut Option<String>,
+    ) -> io::Result<()> {
         for family in families() {
             for rule in ROUTING_RULES {
                 let kept = [&rule[..], &KEPT].concat();
@@ -126,7 +139,7 @@ impl Rules {
         let list = || run("nft", &["list", "table", "inet", TABLE]);
         // If the listing fails for another reason than a missing table, so does the load.
         if listing.is_none() || list().ok() != *listing {
-            run("nft", &[&self.script()])?;
+            run("nft", &[&self.script(admission)])?;
             *listing = Some(list()?);
         }
         Ok(())
@@ -134,11 +147,11 @@ impl Rules {
 
     /// Has each boot load the table before the web server starts.
     pub(super) fn install_for_boot(&self) -> io::Result<()> {
-        boot_rules::install(&path_of("nft")?, &self.script())
+        boot_rules::install(&path_of("nft")?, &self.script(Admission::Diverted))
     }
 
     /// One transaction, which replaces the table.
-    fn script(&self) -> String {
+    fn script(&self, admission: Admission) -> String {
         let rule = |condition: &str, ports: &BTreeSet<u16>, action: &str| {
             let list = Vec::from_iter(ports.iter().map(u16::to_string)).join(", ");
             if ports.is_empty() {
@@ -157,8 +170,11 @@ impl Rules {
                 let condition = format!("{family} daddr {relation} {loopback} tcp dport");
                 let divert = format!("tproxy {family} to {listener}:{LISTENER_PORT} accept");
                 let refuse = format!("tcp flags & (syn | ack) == syn meta mark set {REFUSED_MARK}");
-                diversions +=
-                    &(rule(&condition, ports, &divert) + &rule(&condition, ports, &refuse));
+                let actions = match admission {
+                    Admission::Diverted => [divert, refuse],
+                    Admission::Refused => [refuse, divert],
+                };
+                diversions.extend(actions.map(|action| rule(&condition, ports, &action)));
             }
         }
         let udp = rule("iif != lo udp dport", &self.closed_udp, "drop");
