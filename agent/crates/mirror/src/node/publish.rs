@@ -42,6 +42,10 @@ impl Mirror {
     pub(super) async fn publish_observed(self: &Arc<Self>) -> Result<()> {
         self.require_working_site()?;
         self.complete_packages().await?;
+        // A scan that cannot be published would only delay the one that an operator asks for.
+        if self.awaits_first_snapshot(&self.state().await?) {
+            return Err(Error::NoSnapshot);
+        }
         let capture = self.capture(Extent::AsBefore).await?;
         let current = capture.state.current();
         if current.is_some_and(|head| head.index != capture.index) || self.parts.files.has_edits() {
@@ -144,13 +148,7 @@ impl Mirror {
     pub(super) async fn publish(self: &Arc<Self>, capture: Capture, proof: Proof) -> Result<()> {
         let state = self.state().await?;
         let current = state.current();
-        // Only an operator knows which of several hosts has the right files.
-        let is_alone = self
-            .cluster()
-            .roster()
-            .iter()
-            .all(|entry| entry.id.as_str() == self.node());
-        if state.pending.is_some() || current.is_none() && !is_alone && !self.is_founder {
+        if state.pending.is_some() || self.awaits_first_snapshot(&state) {
             return Err(Error::NoSnapshot);
         } else if self.deployment()? != capture.deployment {
             return Err(Error::Deploying);
@@ -173,6 +171,13 @@ impl Mirror {
         }
         self.update(|own| own.is_outstanding = *self.changes.borrow() != capture.changes);
         Ok(())
+    }
+
+    /// Only an operator knows which of several hosts has the right files.
+    fn awaits_first_snapshot(&self, state: &State) -> bool {
+        let roster = self.cluster().roster();
+        let is_alone = roster.iter().all(|entry| entry.id.as_str() == self.node());
+        state.current().is_none() && !is_alone && !self.is_founder
     }
 
     pub(super) async fn next_head(self: &Arc<Self>, state: &State, index: Blob) -> Result<Head> {

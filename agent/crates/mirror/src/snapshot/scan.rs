@@ -244,7 +244,7 @@ impl<'a> Scanner<'a> {
                 // Each root has been added above.
                 if scope.admits(&inner) && !scope.roots.contains(&inner) {
                     parents.extend((is_packages && is_servers).then(|| path.clone()));
-                    pending.extend(self.add(&directory, inner)?);
+                    pending.extend(self.add_found(&directory, inner, child.metadata())?);
                 }
             }
         }
@@ -368,12 +368,23 @@ impl<'a> Scanner<'a> {
 
     /// Returns the path if it is a directory, which is yet to be added.
     fn add(&mut self, parent: &Directory, path: PathBuf) -> Result<Option<PathBuf>> {
+        let name = path.file_name().unwrap_or_default();
+        let metadata = parent.join(name).symlink_metadata();
+        self.add_found(parent, path, metadata)
+    }
+
+    /// Like [`Scanner::add`]. A directory's listing has the metadata for less than a path through `/proc` costs.
+    fn add_found(
+        &mut self,
+        parent: &Directory,
+        path: PathBuf,
+        metadata: io::Result<Metadata>,
+    ) -> Result<Option<PathBuf>> {
         let Some(name) = path.file_name() else {
             return Err(Error::Forbidden(path));
         };
         let pinned = parent.join(name);
-        let Some(mut metadata) = if_present(pinned.symlink_metadata()).map_err(about(&path))?
-        else {
+        let Some(mut metadata) = if_present(metadata).map_err(about(&path))? else {
             return Ok(None);
         };
         if metadata.is_dir() {
