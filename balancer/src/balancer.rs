@@ -6,7 +6,8 @@
 //! takes the time as an argument.
 //!
 //! Selection reads a precomputed [`Table`] and neither locks nor allocates while all endpoints are
-//! healthy. Failures are reported, under a lock, to the [`Roster`], which builds a new table.
+//! healthy and have no concurrency limit. Failures are reported, under a lock, to the [`Roster`],
+//! which builds a new table.
 //!
 //! The table fails open: if no endpoint is healthy, less healthy ones are used, because trying a
 //! server that is presumed dead is better than certain failure. `None` means that no endpoint is
@@ -50,6 +51,9 @@ struct Shared {
     roster: Mutex<Roster>,
     /// Present only if endpoints have a concurrency limit.
     queue: Option<Arc<Queue>>,
+    /// With such a limit, it is held from the check of an endpoint's capacity until the attempt is counted. Locked
+    /// before `roster`.
+    picking: Option<Mutex<()>>,
     is_holding: AtomicBool,
 }
 
@@ -81,6 +85,7 @@ impl Balancer {
         Self {
             shared: Arc::new(Shared {
                 queue: config.in_flight_max.map(|_| Arc::default()),
+                picking: config.in_flight_max.map(|_| Mutex::default()),
                 config,
                 memory: Memory::default(),
                 table: ArcSwap::default(),
@@ -152,6 +157,7 @@ impl Balancer {
             table,
             ..
         } = &*self.shared;
+        let _picking = self.shared.picking.as_ref().map(Mutex::lock);
         let table = table.load();
         let entry = if table.is_due(ask.now) {
             self.review(&ask)
@@ -168,6 +174,7 @@ impl Balancer {
 
     /// Picks the endpoint `id` whatever its health and admission; `None` if it is unknown or at its concurrency limit.
     pub(crate) fn pick_pinned(&self, id: &EndpointId) -> Option<Picked> {
+        let _picking = self.shared.picking.as_ref().map(Mutex::lock);
         let roster = self.lock_roster();
         let entry = roster.entry(id)?;
         let limit = self.shared.config.in_flight_max.unwrap_or(u64::MAX);

@@ -409,6 +409,31 @@ fn an_endpoint_gets_no_more_than_it_may_have_in_flight() {
 }
 
 #[test]
+fn workers_that_pick_at_once_do_not_exceed_the_limit() {
+    let config = Config {
+        in_flight_max: Some(1),
+        ..Config::default()
+    };
+    let (balancer, now) = (with(config, &[1]), Instant::now());
+    let (id, place) = (EndpointId::new("n0"), parking_lot::Mutex::new(()));
+    let work = |is_pinned: bool| {
+        for _ in 0..PICKS {
+            let picked = if is_pinned {
+                balancer.pick_pinned(&id)
+            } else {
+                balancer.next_attempt(ask(now))
+            };
+            assert!(picked.is_none() || place.try_lock().is_some());
+        }
+    };
+    std::thread::scope(|scope| {
+        for is_pinned in [false, false, true] {
+            scope.spawn(move || work(is_pinned));
+        }
+    });
+}
+
+#[test]
 fn a_sticky_client_moves_only_while_its_endpoint_is_unhealthy() {
     let balancer = balancer(&[ACCEPTING, ACCEPTING, ACCEPTING]);
     let now = Instant::now();
