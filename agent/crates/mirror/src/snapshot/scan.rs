@@ -4,6 +4,7 @@
 //! come from the same inode.
 
 use std::collections::{BTreeSet, HashMap};
+use std::ffi::OsStr;
 use std::fs::{self, DirEntry, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -236,7 +237,8 @@ impl<'a> Scanner<'a> {
                 self.add_directory(&directory)?;
             }
             for child in children {
-                let inner = path.join(child.file_name());
+                let name = child.file_name();
+                let inner = path.join(&name);
                 let is_servers = is_apps || !packaged.has(&inner);
                 if !is_servers && !child.file_type().is_ok_and(|kind| kind.is_dir()) {
                     continue;
@@ -244,7 +246,7 @@ impl<'a> Scanner<'a> {
                 // Each root has been added above.
                 if scope.admits(&inner) && !scope.roots.contains(&inner) {
                     parents.extend((is_packages && is_servers).then(|| path.clone()));
-                    pending.extend(self.add_found(&directory, inner, child.metadata())?);
+                    pending.extend(self.add_found(&directory, &name, inner, child.metadata())?);
                 }
             }
         }
@@ -368,21 +370,21 @@ impl<'a> Scanner<'a> {
 
     /// Returns the path if it is a directory, which is yet to be added.
     fn add(&mut self, parent: &Directory, path: PathBuf) -> Result<Option<PathBuf>> {
-        let name = path.file_name().unwrap_or_default();
-        let metadata = parent.join(name).symlink_metadata();
-        self.add_found(parent, path, metadata)
+        let Some(name) = path.file_name().map(OsStr::to_owned) else {
+            return Err(Error::Forbidden(path));
+        };
+        let metadata = parent.join(&name).symlink_metadata();
+        self.add_found(parent, &name, path, metadata)
     }
 
     /// Like [`Scanner::add`]. A directory's listing has the metadata for less than a path through `/proc` costs.
     fn add_found(
         &mut self,
         parent: &Directory,
+        name: &OsStr,
         path: PathBuf,
         metadata: io::Result<Metadata>,
     ) -> Result<Option<PathBuf>> {
-        let Some(name) = path.file_name() else {
-            return Err(Error::Forbidden(path));
-        };
         let pinned = parent.join(name);
         let Some(mut metadata) = if_present(metadata).map_err(about(&path))? else {
             return Ok(None);
