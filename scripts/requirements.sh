@@ -144,3 +144,10 @@ require_rust() {
     echo "  curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh" >&2
     return 1
 }
+
+# Has clippy compile our crates, and fail the build on a warning. `cargo clippy` would check every
+# crate and dependency a second time, which takes four minutes on two cores.
+compile_with_clippy() {
+    RUSTC_WORKSPACE_WRAPPER=$(command -v clippy-driver) || true
+    export RUSTC_WORKSPACE_WRAPPER CLIPPY_ARGS=-Dwarnings
+}
