@@ -5,7 +5,8 @@
 //!   single file, and its own owner, mode and deletion are replicated like any other change.
 //! - The tree's name spells the path, which is the same on all hosts. So a backup needs no list of these trees, and
 //!   neither does a restart: the trees whose indexes exist are the adopted ones.
-//! - Responses wait for the tree only once another node has caught up with it. Its first copy may take minutes.
+//! - Its first copy may take minutes, so responses wait for that only during the tree's first seconds. After those, they wait
+//!   for the tree once another node has caught up with it.
 //!
 //! The caller decides which paths each node adopts. A new tree is then settled as in [`crate::added`].
 
@@ -17,8 +18,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_os::paths;
+use futures_util::future::join_all;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 use crate::added::{Added, OwnFiles, forget_index};
@@ -34,6 +36,8 @@ const NAME_BYTES_MAX: usize = 255;
 pub const ADOPTED_MAX: usize = 48;
 /// How long the source waits for the other nodes to open the tree, before page replication gets its databases.
 const PEERS_WAIT: Duration = Duration::from_secs(3);
+/// For this long after an adoption, the responses that may have written to the path wait for its first copy.
+const FIRST_COPY_WAIT: Duration = Duration::from_secs(10);
 /// For this long, a peer that lacks a new tree is about to open it, and is not reported.
 const REPORT_GRACE: Duration = Duration::from_secs(60);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
@@ -65,6 +69,8 @@ pub(crate) struct Adoption {
     opened: Instant,
     /// Responses wait for the tree.
     is_awaited: AtomicBool,
+    /// A response has seen the first copy complete.
+    is_copied: AtomicBool,
 }
 
 impl AdoptedPath {
@@ -153,6 +159,7 @@ impl Adoption {
             source,
             opened: Instant::now(),
             is_awaited: AtomicBool::new(source.is_none()),
+            is_copied: AtomicBool::new(false),
         }
     }
 
@@ -381,6 +388,32 @@ impl Tree {
     /// Whether this node has adopted the path with its own files, and so lacks none while it scans them.
     pub(crate) fn is_source(&self) -> bool {
         (self.adoption.as_ref()).is_some_and(|adoption| adoption.source == Some(Source::ThisNode))
+    }
+
+    /// Whether this tree is new, and a request that was sent at `sent` may have written a file of its first copy.
+    pub(crate) fn awaits_first_copy(&self, sent: Instant) -> bool {
+        self.adoption.as_ref().is_some_and(|adoption| {
+            self.is_source()
+                && !adoption.is_copied.load(Relaxed)
+                && adoption.opened.elapsed() < FIRST_COPY_WAIT
+                && (sent <= adoption.opened || !self.watcher.is_quiet_since(sent))
+        })
+    }
+
+    /// Waits until the serving nodes have this new tree's files. Returns false if they do not within its first seconds.
+    pub(crate) async fn await_first_copy(&self, members: &watch::Receiver<Members>) -> bool {
+        let Some(adoption) = &self.adoption else {
+            return true;
+        };
+        let mut awaited = members.borrow().clone();
+        awaited.retain(|_, member| member.is_live && member.is_serving && !member.is_lossy);
+        let copying = async {
+            self.addition.settled().await;
+            join_all(awaited.keys().map(|node| self.await_follower(node))).await;
+            adoption.is_copied.store(true, Relaxed);
+        };
+        let deadline = adoption.opened + FIRST_COPY_WAIT;
+        timeout_at(deadline.into(), copying).await.is_ok()
     }
 
     /// The outcome for a response that must not wait, because no other node has caught up with this new tree yet.

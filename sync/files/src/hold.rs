@@ -117,6 +117,7 @@ impl Tree {
     pub(crate) fn is_untouched(&self, sent: Instant, is_write: bool) -> bool {
         self.watcher.is_quiet_since(sent)
             && !(is_write && (self.is_unwatched.load(Relaxed) || !self.is_scanned()))
+            && !(is_write && self.awaits_first_copy(sent))
     }
 
     pub(crate) async fn hold(
@@ -127,6 +128,11 @@ impl Tree {
     ) -> Outcome {
         if self.is_untouched(earliest(sent), is_write) {
             return Outcome::Replicated;
+        } else if is_write
+            && self.awaits_first_copy(earliest(sent))
+            && !self.await_first_copy(members).await
+        {
+            return Outcome::Pending;
         }
         let current = members.borrow().clone();
         if let Some(outcome) = self.outcome_while_new(&current) {

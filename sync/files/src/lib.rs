@@ -6,7 +6,7 @@
 //! - `entry`, `index`, `journal`: the versions of a path, and their storage.
 //! - `watcher`, `scanner`, `scan`, `writers`, `maintenance`: find this node's changes.
 //! - `added`: a directory that becomes replicated in a running cluster.
-//! - `adopted`: a path that becomes replicated without a setting or a restart.
+//! - `adopted`, `discovery`: a path that becomes replicated without a setting or a restart, and the wait for that.
 //! - `wipes`: distinguishes deletions from lost storage.
 //! - `source`, `follower`, `transfer`, `install`: move versions between nodes and apply them.
 //! - `reading`, `open_copies`, `recent`: files that stay open, on their own node and on the others.
@@ -29,6 +29,7 @@ mod churn;
 mod codec;
 mod continuous;
 mod databases;
+mod discovery;
 mod entry;
 mod follower;
 mod hold;
@@ -67,8 +68,8 @@ mod writers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
@@ -88,6 +89,7 @@ pub use check::{ArchiveCheck, check_archive};
 pub use chunked::{ArchiveScanner, ChunkStore, Growth, StreamPart, plan_expansion};
 pub use continuous::{FeedCursor, ReplayedFiles};
 pub use databases::DatabasePaths;
+pub use discovery::Discovery;
 pub use hold::Outcome;
 pub use ignore::is_ignored;
 pub use mirror::{Mirror, Selection};
@@ -233,6 +235,7 @@ struct Shared {
     trees: watch::Sender<Arc<[Arc<Tree>]>>,
     /// Held while a tree is added or removed.
     adopting: Mutex<()>,
+    discovery: OnceLock<Arc<dyn Discovery>>,
     dismissed: Arc<RwLock<Vec<PathBuf>>>,
     last_adoption: watch::Sender<Option<std::time::SystemTime>>,
     is_writer: Arc<AtomicBool>,
@@ -262,6 +265,7 @@ impl Directories {
             config: config.clone(),
             trees: watch::Sender::default(),
             adopting: Mutex::default(),
+            discovery: OnceLock::new(),
             dismissed: Arc::new(RwLock::new(config.dismissed.clone())),
             last_adoption: watch::Sender::default(),
             is_writer: Arc::default(),
@@ -365,7 +369,10 @@ impl Directories {
 
     /// Whether a request that this node's app received after `sent` has certainly changed no file. Does not wait.
     pub fn is_untouched(&self, sent: Instant, is_write: bool) -> bool {
-        (self.0.trees.borrow().iter()).all(|tree| tree.is_untouched(sent, is_write))
+        // A decision adds its tree before it ends, so the trees are read last.
+        let discovery = self.discovery(is_write);
+        discovery.is_none_or(|discovery| discovery.is_decided(sent))
+            && (self.0.trees.borrow().iter()).all(|tree| tree.is_untouched(sent, is_write))
     }
 
     /// Waits, for a bounded time, until the other nodes have the files that this node's app has closed since `sent`.
@@ -374,11 +381,15 @@ impl Directories {
         if self.is_untouched(hold::earliest(sent), is_write) {
             return Outcome::Replicated;
         }
+        let of_new_paths = match self.discovery(is_write) {
+            Some(discovery) if !discovery.decided(hold::earliest(sent)).await => Outcome::Pending,
+            _ => Outcome::Replicated,
+        };
         let trees = self.trees();
         let members = self.0.members.subscribe();
         let holds = trees.iter().map(|tree| tree.hold(sent, is_write, &members));
         let outcomes = join_all(holds).await;
-        outcomes.into_iter().max().unwrap_or(Outcome::Replicated)
+        outcomes.into_iter().fold(of_new_paths, Outcome::max)
     }
 
     /// Like [`Directories::hold_here`], for the app of another node. A server that is no member has no directories.

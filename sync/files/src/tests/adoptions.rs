@@ -1,7 +1,7 @@
 //! Paths that are adopted while the nodes run.
 
 use super::*;
-use crate::{AdoptedPath, FeedCursor, Source};
+use crate::{AdoptedPath, Discovery, FeedCursor, Source};
 
 fn adopted(path: &str) -> AdoptedPath {
     AdoptedPath::new(path.as_ref(), false).unwrap()
@@ -101,8 +101,36 @@ async fn the_sources_files_replace_an_outdated_copy_and_their_neighbours_stay_lo
     .await;
 }
 
+/// Adopts `/data` on all nodes when the first response asks.
+struct FirstWrite(Vec<Directories>);
+
+impl Discovery for FirstWrite {
+    fn is_decided(&self, _: Instant) -> bool {
+        !self.0[0].adopted().is_empty()
+    }
+
+    fn decided(&self, _: Instant) -> BoxFuture<'_, bool> {
+        for (number, node) in self.0.iter().enumerate() {
+            let source = [Source::ThisNode, Source::Peers][number.min(1)];
+            node.adopt(&adopted("/data"), source).unwrap();
+        }
+        Box::pin(async { true })
+    }
+}
+
 #[tokio::test]
-async fn no_response_fails_or_waits_for_nodes_that_have_not_adopted_the_path() {
+async fn the_response_to_the_first_write_in_a_new_place_waits_for_its_copies() {
+    let cluster = Cluster::start(3).await;
+    let nodes = [0, 1, 2].map(|node| cluster.node(node).clone());
+    nodes[0].set_discovery(Arc::new(FirstWrite(nodes.to_vec())));
+    assert_eq!(cluster.store(0, "/data/1", "1").await, Outcome::Replicated);
+    for node in [1, 2] {
+        assert_eq!(cluster.text(node, "/data/1").as_deref(), Some("1"));
+    }
+}
+
+#[tokio::test]
+async fn a_response_is_pending_after_a_short_wait_for_nodes_that_have_not_adopted_the_path() {
     let cluster = Cluster::start(2).await;
     write(&cluster.at(0, "/data/1"), "1").unwrap();
     let source = cluster.node(0);

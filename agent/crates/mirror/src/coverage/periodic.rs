@@ -14,7 +14,7 @@ use super::{Inspector, servers};
 use crate::inspect::app::Hidden;
 use crate::inspect::findings;
 use crate::inventory::observer::Observer;
-use crate::inventory::{self, Adoption, Scope};
+use crate::inventory::{self, Adoption, Barrier, Scope};
 use crate::node::Mirror;
 use basic_agent_cluster::advice;
 use basic_agent_cluster::backups::unreplicated;
@@ -31,13 +31,13 @@ use basic_os::host::facts::{Purpose, Snapshot};
 use basic_os::host::signals::Validity;
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::debug;
 
 const FIRST_DELAY: Duration = Duration::from_secs(2);
 /// How often the signals are read.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// News often comes in bursts.
+/// News often comes in bursts. A response that waits for it ends this delay.
 const NEWS_DELAY: Duration = Duration::from_secs(1);
 /// Further findings appear once these are settled. The inventory lists all places.
 const FINDINGS_MAX: usize = 40;
@@ -88,9 +88,13 @@ impl Inspections {
     pub async fn run(self: Arc<Self>, mirror: Option<Arc<Mirror>>) {
         let settings = self.settings.borrow().config.clone();
         let changed = Arc::new(Notify::new());
-        let news = changed.clone();
-        let Ok(mut worker) = spawn_blocking(move || Worker::start(settings, news, mirror)).await
-        else {
+        let barrier = Arc::new(Barrier::default());
+        if let Some(directories) = &self.directories {
+            directories.set_discovery(barrier.clone());
+        }
+        let (news, shared) = (changed.clone(), barrier.clone());
+        let starting = spawn_blocking(move || Worker::start(settings, news, shared, mirror));
+        let Ok(mut worker) = starting.await else {
             return;
         };
         let mut due = Instant::now() + FIRST_DELAY;
@@ -98,7 +102,7 @@ impl Inspections {
         loop {
             // The watcher's news must not wait for the next sample, which may be minutes away.
             if worker.is_sampled && timeout_at(due, changed.notified()).await.is_ok() {
-                sleep(NEWS_DELAY).await;
+                let _ = timeout(NEWS_DELAY, barrier.awaited()).await;
                 worker.is_unsettled = true;
             } else {
                 sleep_until(due).await;
@@ -112,6 +116,10 @@ impl Inspections {
                 }
                 worker.choose_evidence();
                 if is_due {
+                    // A sample may take seconds.
+                    if worker.barrier.is_awaited() {
+                        worker.adopt(&settings);
+                    }
                     worker.sample_if_needed(&settings);
                 }
                 worker.adopt(&settings);
@@ -205,6 +213,7 @@ struct Worker {
     observer: Option<Observer>,
     mirror: Option<Arc<Mirror>>,
     adopter: Option<Adopter>,
+    barrier: Arc<Barrier>,
     configured: Scope,
     began: SystemTime,
     is_sampled: bool,
@@ -226,7 +235,12 @@ struct Worker {
 }
 
 impl Worker {
-    fn start(settings: Config, changed: Arc<Notify>, mirror: Option<Arc<Mirror>>) -> Self {
+    fn start(
+        settings: Config,
+        changed: Arc<Notify>,
+        barrier: Arc<Barrier>,
+        mirror: Option<Arc<Mirror>>,
+    ) -> Self {
         let inspector = Inspector::of(settings);
         let configured = inspector.configured_scope();
         let start = || {
@@ -234,11 +248,13 @@ impl Worker {
                 inspector.inventory.clone(),
                 inspector.scope(&configured),
                 changed,
+                barrier.clone(),
             )
         };
         Self {
             observer: (!inspector.has_containers()).then(start),
             adopter: mirror.clone().map(Adopter::new),
+            barrier,
             mirror,
             inspector,
             configured,
@@ -259,6 +275,7 @@ impl Worker {
     fn choose_evidence(&self) {
         let is_watched = self.observer.as_ref().is_some_and(Observer::can_watch);
         let adopts = self.adopter.as_ref().is_some_and(Adopter::is_on);
+        self.barrier.set_on(adopts);
         self.inspector.inventory.lock().adoption = adopts.then_some(if is_watched {
             Adoption::Watched
         } else {
@@ -270,11 +287,12 @@ impl Worker {
         let Some(adopter) = &mut self.adopter else {
             return;
         };
+        let began = Instant::now();
         let inventory = &self.inspector.inventory;
         inventory.lock().set_dismissed(&settings.dismiss);
-        if adopter.step(&self.inspector, settings)
-            && let Some(observer) = &mut self.observer
-        {
+        let has_changed = adopter.step(&self.inspector, settings);
+        self.barrier.note_decided(began.into_std());
+        if has_changed && let Some(observer) = &mut self.observer {
             observer.set_scope(self.inspector.scope(&self.configured));
         }
     }

@@ -32,13 +32,16 @@ impl Inventory {
             let is_written = matches!(sighting.evidence, Evidence::Written { .. });
             is_written || self.adoption == Some(Adoption::Unwatched)
         });
-        let is_undecided = |file: &&PathBuf| {
-            !self.verdicts.contains_key(*file)
-                && !self.dismissed.iter().any(|above| file.starts_with(above))
-                && super::may_exist(file)
-        };
         let files = sightings.map(|sighting| &sighting.file);
-        files.filter(is_undecided).cloned().collect()
+        let undecided = files.filter(|file| self.is_undecided(file));
+        undecided.cloned().collect()
+    }
+
+    /// Whether a written file that no path covers needs a decision.
+    pub(super) fn is_undecided(&self, file: &Path) -> bool {
+        !self.verdicts.contains_key(file)
+            && !self.dismissed.iter().any(|above| file.starts_with(above))
+            && super::may_exist(file)
     }
 
     /// The directories around a file that could be replicated whole, the best one first.

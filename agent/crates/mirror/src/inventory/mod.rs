@@ -12,9 +12,11 @@
 //!
 //! `observer` gathers the first two while the agent runs. `covered` says what the settings replicate, and `ledger` remembers the rest.
 //! Where the mirror copies the whole server, `adoption` lets only writes count, and the cluster replicates those paths by itself.
+//! `barrier` lets a response wait for that.
 //! A Compose project has its own evidence, the running containers: see `crate::inspect::containers`.
 
 mod adoption;
+mod barrier;
 pub mod code;
 pub(crate) mod covered;
 mod findings;
@@ -45,6 +47,7 @@ use crate::inspect::suggest::{self, Harmless};
 use crate::update;
 pub use adoption::Adoption;
 pub(crate) use adoption::Verdict;
+pub(crate) use barrier::Barrier;
 use basic_os::host::{listing, names};
 use code::{Code, Proof};
 use covered::Covered;

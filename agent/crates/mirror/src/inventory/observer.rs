@@ -14,7 +14,7 @@ use tracing::warn;
 use super::protocol::Doubt;
 use super::scan::Scan;
 use super::watch::{State, Watch};
-use super::{Adoption, Clues, Inventory, Scope};
+use super::{Adoption, Barrier, Clues, Inventory, Scope};
 use crate::inspect::account::Account;
 
 /// The scan also finds what a person has copied to the host, or what the app has written while no agent ran.
@@ -45,8 +45,9 @@ impl Observer {
         inventory: Arc<Mutex<Inventory>>,
         scope: Scope,
         changed: Arc<Notify>,
+        barrier: Arc<Barrier>,
     ) -> Self {
-        let start = || Watch::start(inventory.clone(), scope.clone(), changed.clone());
+        let start = || Watch::start(inventory.clone(), scope.clone(), changed.clone(), barrier);
         Self {
             watch: Watch::is_possible().then(start),
             inventory,

@@ -1,4 +1,6 @@
 //! The messages between the agent and its watcher: lines of JSON on a Unix socket. Both run the same binary.
+//!
+//! Before its first line, the watcher sends one byte with its [`Signals`](super::barrier::Signals).
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -42,6 +44,8 @@ pub(super) enum Report {
         refused: Vec<String>,
     },
     Write(Write),
+    /// It has reported the writes that came before the agent's request for a flush.
+    Flushed,
     /// The app may have stored a file whose name or whose writer is not known, and only a scan can tell.
     Unclear(Doubt),
     /// The kernel's queue has overflowed.

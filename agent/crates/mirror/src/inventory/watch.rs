@@ -15,8 +15,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::{info, warn};
 
-use super::Inventory;
-use super::protocol::{Doubt, Report, Scope, send};
+use super::barrier::Signals;
+use super::protocol::{Doubt, Report, Scope, Write, send};
+use super::{Barrier, Inventory};
 use basic_os::host::units::run;
 
 const UNIT: &str = "basic-agent-watch.service";
@@ -41,6 +42,7 @@ pub(crate) struct Watch {
     inventory: Arc<Mutex<Inventory>>,
     /// Notified when the inventory or the state has changed.
     changed: Arc<Notify>,
+    barrier: Arc<Barrier>,
     state: Mutex<State>,
     /// The host has refused fanotify, so no further watcher is started.
     is_refused: AtomicBool,
@@ -79,10 +81,12 @@ impl Watch {
         inventory: Arc<Mutex<Inventory>>,
         scope: Scope,
         changed: Arc<Notify>,
+        barrier: Arc<Barrier>,
     ) -> Arc<Self> {
         let watch = Arc::new(Self {
             inventory,
             changed,
+            barrier,
             unclear_since: Mutex::default(),
             is_refused: AtomicBool::new(false),
             state: Mutex::new(State::Unwatched("the watcher is starting".to_owned())),
@@ -139,7 +143,9 @@ impl Watch {
         let mut backoff = BACKOFF_MIN;
         loop {
             let began = Instant::now();
-            let cause = match self.launch().and_then(|socket| self.receive(socket)) {
+            let outcome = self.launch().and_then(|socket| self.receive(socket));
+            self.barrier.set_signals(None);
+            let cause = match outcome {
                 Ok(cause) => {
                     info!(
                         cause,
@@ -179,16 +185,14 @@ impl Watch {
 
     /// Returns why this host cannot be watched. After an error, another watcher may succeed.
     fn receive(&self, socket: UnixStream) -> io::Result<String> {
+        self.barrier.set_signals(Signals::receive(&socket)?);
         for line in BufReader::new(socket).lines() {
             let since = SystemTime::now();
             match (serde_json::from_str(&line?)?, self.state()) {
                 (Report::Unsupported(cause), _) => return Ok(cause),
                 (Report::Failed(cause), _) => return Err(io::Error::other(cause)),
-                (Report::Write(write), _) => {
-                    if self.inventory.lock().note_write(write) {
-                        self.changed.notify_one();
-                    }
-                }
+                (Report::Write(write), _) => self.note_write(write),
+                (Report::Flushed, _) => self.barrier.note_flushed(),
                 (Report::Watching { refused }, State::Watching { since, .. }) => {
                     self.set_state(State::Watching { since, refused });
                 }
@@ -206,6 +210,17 @@ impl Watch {
             }
         }
         Err(io::Error::other("the watcher has stopped"))
+    }
+
+    fn note_write(&self, write: Write) {
+        let file = write.file.clone();
+        let mut inventory = self.inventory.lock();
+        if !inventory.note_write(write) {
+            return;
+        } else if inventory.ledger.place_around(&file).is_some() && inventory.is_undecided(&file) {
+            self.barrier.note_undecided();
+        }
+        self.changed.notify_one();
     }
 
     fn set_state(&self, state: State) {

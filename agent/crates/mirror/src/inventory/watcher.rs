@@ -4,11 +4,12 @@
 //! because the app's commands inherit that. And each event opens its file, and closing that would release the agent's
 //! locks on a SQLite database.
 //!
-//! The watcher only listens, so it never delays a write. It exits when the agent closes the socket.
+//! The watcher only listens, so it never delays a write. A response may wait for it: see `barrier`. It exits when the agent
+//! closes the socket.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
@@ -20,6 +21,7 @@ use nix::fcntl::AT_FDCWD;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
 
+use super::barrier::Signals;
 use super::ledger::as_text;
 use super::protocol::{Doubt, HOLD, Report, Scope, Write, send};
 use super::{holdings, links};
@@ -41,6 +43,9 @@ const CONCLUSIVE_COST: u32 = 16;
 /// The files of one directory that are reported in a period.
 const REPORTS_MAX: u32 = 4;
 const HELD_MAX: usize = 512;
+/// Responses wait for a flush. So it reads the kernel's queue only this often, and looks at this many of the newest files.
+const FLUSH_READS_MAX: usize = 100;
+const FLUSH_FILES_MAX: usize = 32;
 /// The directory entries that the searches for hard links may read in one period, and how many they may save up.
 const LINK_BUDGET: usize = 20_000;
 const LINK_BUDGET_MAX: usize = 1_000_000;
@@ -53,6 +58,7 @@ const MOUNT_INTERVAL: Duration = Duration::from_secs(30);
 struct Watcher {
     group: Fanotify,
     agent: BufReader<UnixStream>,
+    line: Line,
     scope: Scope,
     /// The processes that have written in this period, by their ids. `None` is another program's.
     writers: HashMap<i32, Option<Writer>>,
@@ -72,6 +78,16 @@ struct Watcher {
     held: VecDeque<Held>,
     /// The file systems that cannot be watched, as last reported.
     refused: Option<Vec<String>>,
+}
+
+/// The watcher's side of the line in [`Signals`].
+struct Line {
+    own_end: UnixStream,
+    /// The agent has this end too, and only looks whether there is a byte.
+    agents_end: UnixStream,
+    is_raised: bool,
+    /// A file has been held since the last flush, or that flush has left one that may yet be renamed.
+    has_news: bool,
 }
 
 #[derive(Clone)]
@@ -97,6 +113,10 @@ struct Held {
     since: Instant,
     /// See [`Write::changed`].
     changed: SystemTime,
+    /// It has, or may yet be renamed to, a path that needs adopting.
+    may_be_data: bool,
+    /// The name under which a flush has reported it.
+    reported: Option<PathBuf>,
 }
 
 /// Connects to the agent's socket, and reports until that is closed.
@@ -104,8 +124,13 @@ pub(super) fn run(socket: &Path) -> io::Result<()> {
     let agent = UnixStream::connect(socket)?;
     let flags = InitFlags::FAN_CLASS_NOTIF | InitFlags::FAN_CLOEXEC | InitFlags::FAN_NONBLOCK;
     let opening = EventFFlags::O_RDONLY | EventFFlags::O_LARGEFILE | EventFFlags::O_NONBLOCK;
-    let outcome = match Fanotify::init(flags, opening) {
-        Ok(group) => Watcher::new(group, agent.try_clone()?).run(),
+    let (group, line) = (Fanotify::init(flags, opening), Line::new()?);
+    match &group {
+        Ok(group) => Signals::send(&agent, &[group.as_fd(), line.agents_end.as_fd()])?,
+        Err(_) => Signals::send(&agent, &[])?,
+    }
+    let outcome = match group {
+        Ok(group) => Watcher::new(group, agent.try_clone()?, line).run(),
         Err(error @ (Errno::EPERM | Errno::ENOSYS)) => {
             let cause = format!("this host refuses fanotify ({})", error.desc());
             Err(io::Error::new(io::ErrorKind::Unsupported, cause))
@@ -121,11 +146,32 @@ pub(super) fn run(socket: &Path) -> io::Result<()> {
     }
 }
 
+impl Line {
+    fn new() -> io::Result<Self> {
+        let (own_end, agents_end) = UnixStream::pair()?;
+        Ok(Self {
+            own_end,
+            agents_end,
+            is_raised: false,
+            has_news: false,
+        })
+    }
+
+    fn set(&mut self, is_raised: bool) -> io::Result<()> {
+        match (std::mem::replace(&mut self.is_raised, is_raised), is_raised) {
+            (false, true) => self.own_end.write_all(&[0]),
+            (true, false) => self.agents_end.read_exact(&mut [0]),
+            _ => Ok(()),
+        }
+    }
+}
+
 impl Watcher {
-    fn new(group: Fanotify, agent: UnixStream) -> Self {
+    fn new(group: Fanotify, agent: UnixStream, line: Line) -> Self {
         Self {
             group,
             agent: BufReader::new(agent),
+            line,
             scope: Scope::default(),
             writers: HashMap::new(),
             started: Default::default(),
@@ -160,28 +206,78 @@ impl Watcher {
             self.report_held(now)?;
             let release = self.held.front().map(|held| held.since + HOLD);
             let wake = release.map_or(period_end, |release| release.min(period_end));
-            if self.wait(wake.saturating_duration_since(now))? && !self.receive_scope()? {
+            let [has_scope, needs_flush, has_events] =
+                self.wait(wake.saturating_duration_since(now))?;
+            if has_scope && !self.receive_scope()? {
                 return Ok(());
-            }
-            match self.group.read_events() {
-                Ok(events) => events.iter().try_for_each(|event| self.handle(event))?,
-                Err(Errno::EAGAIN | Errno::EINTR) => {}
-                // The kernel drops an event whose file it cannot open.
-                Err(_) => self.report_unclear(Doubt::Any)?,
+            } else if needs_flush {
+                self.flush()?;
+            } else if has_events {
+                self.read_events()?;
+                self.line.set(self.line.has_news)?;
             }
         }
     }
 
-    /// Waits for an event. Returns whether the agent has sent something, or has closed the socket.
-    fn wait(&self, limit: Duration) -> io::Result<bool> {
-        if !self.agent.buffer().is_empty() {
-            return Ok(true);
+    /// Returns false if there were none.
+    fn read_events(&mut self) -> io::Result<bool> {
+        self.line.set(true)?;
+        match self.group.read_events() {
+            Ok(events) => events.iter().try_for_each(|event| self.handle(event))?,
+            Err(Errno::EAGAIN) => return Ok(false),
+            Err(Errno::EINTR) => {}
+            // The kernel drops an event whose file it cannot open.
+            Err(_) => self.report_unclear(Doubt::Any)?,
         }
-        let sources = [self.agent.get_ref().as_fd(), self.group.as_fd()];
+        Ok(true)
+    }
+
+    /// Reports the held files under their present names. They stay held, because another request may not have renamed its
+    /// file yet.
+    fn flush(&mut self) -> io::Result<()> {
+        self.line.own_end.read_exact(&mut [0])?;
+        for _ in 0..FLUSH_READS_MAX {
+            if !self.read_events()? {
+                break;
+            }
+        }
+        let mut all = std::mem::take(&mut self.held);
+        let newest = all.iter_mut().rev().filter(|held| held.may_be_data);
+        for held in newest.take(FLUSH_FILES_MAX) {
+            let name = path_of(held.file.as_fd()).ok();
+            let name = name.filter(|name| !is_unlinked(name) && self.may_be_data(name));
+            held.may_be_data = name.is_some();
+            if let Some(name) = name {
+                self.report_name(name.clone(), held)?;
+                held.reported = Some(name);
+            }
+        }
+        self.line.has_news = all.iter().any(|held| held.may_be_data);
+        self.held = all;
+        self.line.set(self.line.has_news)?;
+        send(self.agent.get_ref(), &Report::Flushed)
+    }
+
+    /// A temporary file counts, but one in a cache stays there.
+    fn may_be_data(&self, file: &Path) -> bool {
+        let suggested = suggest::of_file(file, &BTreeSet::new());
+        !self.is_covered(file) && matches!(suggested, None | Some((_, Harmless::Temporary)))
+    }
+
+    /// Waits until the agent's socket, the line or the group is readable, and returns which of them are.
+    fn wait(&self, limit: Duration) -> io::Result<[bool; 3]> {
+        if !self.agent.buffer().is_empty() {
+            return Ok([true, false, false]);
+        }
+        let sources = [
+            self.agent.get_ref().as_fd(),
+            self.line.own_end.as_fd(),
+            self.group.as_fd(),
+        ];
         let mut sources = sources.map(|source| PollFd::new(source, PollFlags::POLLIN));
         let limit = PollTimeout::try_from(limit + Duration::from_millis(1));
         match poll(&mut sources, limit.map_err(io::Error::other)?) {
-            Ok(_) | Err(Errno::EINTR) => Ok(sources[0].any() == Some(true)),
+            Ok(_) | Err(Errno::EINTR) => Ok(sources.map(|source| source.any() == Some(true))),
             Err(error) => Err(error.into()),
         }
     }
@@ -306,7 +402,10 @@ impl Watcher {
             writer,
             since: Instant::now(),
             changed: change_time(&metadata),
+            may_be_data: !is_deployment && self.may_be_data(&path),
+            reported: None,
         };
+        self.line.has_news |= held.may_be_data;
         // The deployment reports its writes as soon as its script has ended.
         if is_deployment {
             self.report(&held)?;
@@ -399,7 +498,7 @@ impl Watcher {
         let (Ok(metadata), Ok(file)) = (held.file.metadata(), path_of(held.file.as_fd())) else {
             return self.report_unclear(Doubt::Any);
         };
-        let is_unlinked = file.as_os_str().as_encoded_bytes().ends_with(b" (deleted)");
+        let is_unlinked = is_unlinked(&file);
         let has_other_names = metadata.nlink() > u64::from(!is_unlinked);
         let mut names = Vec::from_iter((!is_unlinked).then(|| file.clone()));
         // A hard link gives a file a name that no event shows. Some apps publish their files that way.
@@ -417,7 +516,7 @@ impl Watcher {
     fn report_name(&mut self, file: PathBuf, held: &Held) -> io::Result<()> {
         let writer = &held.writer;
         let is_deployment = writer.kind == WriterKind::Deployment;
-        if self.is_covered(&file) != is_deployment {
+        if self.is_covered(&file) != is_deployment || held.reported.as_ref() == Some(&file) {
             return Ok(());
         }
         let directory = file.parent().unwrap_or(&file).to_owned();
@@ -481,6 +580,11 @@ fn change_time(metadata: &fs::Metadata) -> SystemTime {
     let seconds = metadata.ctime().try_into().unwrap_or_default();
     let nanoseconds = metadata.ctime_nsec().try_into().unwrap_or_default();
     SystemTime::UNIX_EPOCH + Duration::new(seconds, nanoseconds)
+}
+
+/// For a result of [`path_of`].
+fn is_unlinked(path: &Path) -> bool {
+    path.as_os_str().as_encoded_bytes().ends_with(b" (deleted)")
 }
 
 fn path_of(descriptor: BorrowedFd<'_>) -> io::Result<PathBuf> {
