@@ -9,6 +9,7 @@ from mirror.servers import findings, wait_settled
 WRITTEN = {
     "/data/scans/2027/01/first.txt": "/data/scans",
     "/data/tmp-orders/first.txt": "/data/tmp-orders",
+    "/etc/shop/license.txt": "/etc/shop",
     "/srv/shop/state.json": "/srv/shop/state.json",
     "/var/www/book/data/site.db": "/var/www/book/data",
 }
@@ -28,6 +29,7 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
     scribe.cluster(everything)
     first.write("/etc/systemd/system/worker.service", scribe.WORKER)
     first.sh("""install -d -o shop -m 750 /data/scans /data/tmp-orders /var/www/book/data
+        install -d -o shop /data/invoices /etc/shop
         echo old >/data/scans/old.txt; echo deleted >/data/scans/deleted.txt
         chown shop: /srv/shop; systemctl enable --now worker""")
     for host in others:
@@ -50,7 +52,8 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
     assert "can lose the data" not in first.sh("basic-agent status")
     assert first.sh("systemctl show -P MainPID basic-agent shop worker") == agent
 
-    files = [*WRITTEN, "/data/scans/2028/01/new.txt"]
+    # The last response before the failover acknowledges the first file in its place.
+    files = [*WRITTEN, "/data/scans/2028/01/new.txt", "/data/invoices/2028/1.txt"]
     assert all([scribe.store(first, file, "last") for file in files])
     first.destroy()
     writer = wait_writer(others, "shop")
@@ -97,10 +100,10 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
     first.sh("! test -e /data/tmp-orders/local.txt")
     wait_settled(everything)
 
-    # The mirror copies the server's settings with a delay, so a failover can lose this file.
-    first.sh("install -d -o shop /etc/shop")
-    scribe.store(first, "/etc/shop/license.txt", "paid")
+    # No path with a colon is adopted, so a failover can lose this file.
+    first.sh("install -d -o shop /data/at:noon")
+    scribe.store(first, "/data/at:noon/license.txt", "paid")
     wait(lambda: "can lose its last changes" in findings(first, "state-not-replicated"))
-    line = f"may fail, but that can lose the data in /etc/shop on {first.name}"
+    line = f"may fail, but that can lose the data in /data/at:noon on {first.name}"
     wait(lambda: line in standby.sh("basic-agent status").splitlines()[0])
-    holds(lambda: "/etc/shop" not in scribe.adopted(first), 1)
+    holds(lambda: "/data/at:noon" not in scribe.adopted(first), 1)

@@ -16,6 +16,7 @@ use basic_directories::{ADOPTED_MAX, AdoptedPath, Directories, Source};
 use basic_membership::MemberState;
 use basic_os::atomic::directory_of;
 use basic_os::host::mounts::Mounts;
+use basic_os::paths;
 use rustix::fs::{Access, access};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -27,7 +28,7 @@ use crate::error::{Result, about};
 use crate::inventory::Obstacle;
 use crate::{WAIT_INTERVAL, blocking};
 
-/// The mirror has programs check these files, and reloads them.
+/// The mirror has programs check root's files there, and reloads them.
 const SETTINGS_TREE: &str = "/etc";
 /// How long a new writer waits for the files of a path that it had not heard of.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -194,7 +195,7 @@ impl Mirror {
                 && other.is_dir()
                 && !dismissed.contains(other)
         });
-        if path.starts_with(SETTINGS_TREE) {
+        if path.starts_with(SETTINGS_TREE) && paths::other_owners(path).is_empty() {
             return Err(Obstacle::Settings);
         } else if !scope.contains(path) && !self.in_use.lock().contains(path) {
             return Err(Obstacle::HostsOwn);
