@@ -256,15 +256,19 @@ def test_an_app_on_all_nodes_gets_changes_in_turn_and_only_by_command(hosts):
         run = "systemctl show -P InvocationID shop"
         before = second.sh(run)
         first.sh("""echo page >/srv/shop/cache/front
-            useradd -m ann; echo note >/home/ann/note""")
+            useradd -m -s /bin/bash -G sudo -p '$6$salt$hash' ann; echo note >/home/ann/note""")
         wait(second.sh, "runuser -u ann -- cat /home/ann/note")
         assert second.sh(run) == before
 
         first.sh(f"echo v2 >/srv/shop/current/VERSION; basic-agent restart {first.name}")
         wait(lambda: findings(first, "mirror-diverged").count("lacks changes of the writer") == 2)
+        # A withdrawn access does not wait for the code.
+        first.sh("userdel ann")
+        wait(second.sh, "passwd --status ann | grep ' L '; ! id ann | grep sudo")
         assert second.sh("cat /srv/shop/current/VERSION") == "v1"
         first.sh("basic-agent mirror --yes")
         assert versions() == ["v2"] * 3
+        second.sh("! id ann")
         wait_settled(cluster)
 
         first.sh("echo broken >/srv/shop/current/shop.py")

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::report::{self, Role};
 use super::{Mirror, Source, helper, requests, transfer};
 use crate::error::{Error, Result};
-use crate::snapshot::{self, Blob, Head, Index, Listing, Retained, Wanted};
+use crate::snapshot::{self, Blob, Head, Index, Listing, Retained, Wanted, Withdrawal};
 use crate::system::shadow;
 
 /// Visitors wait while a new writer asks for the last changes, and the previous writer may be lost.
@@ -116,6 +116,8 @@ impl Mirror {
             && (self.is_ordered(head) || !self.runs_on_all() || self.leaves_app_alone(head).await?)
         {
             self.install_as_standby(head).await?;
+        } else if !self.has(head) {
+            self.withdraw_access(head.index).await?;
         }
         let changes = self.differences(head.index).await?;
         self.deployment()?;
@@ -129,6 +131,14 @@ impl Mirror {
                 own.own_changes = changes;
             }
         });
+        Ok(())
+    }
+
+    async fn withdraw_access(self: &Arc<Self>, index: Blob) -> Result<()> {
+        let due = self.locked(move |this| Withdrawal::by(&this.store, index));
+        if due.await?.is_some() {
+            self.ask_helper(helper::Request::Withdraw { index }).await?;
+        }
         Ok(())
     }
 

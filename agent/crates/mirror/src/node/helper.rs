@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result, about, run};
 use crate::programs::UNIT_DIRECTORY;
-use crate::snapshot::{self, Blob, Head, Index, Scope, Store, Wanted};
+use crate::snapshot::{self, Blob, Head, Index, Scope, Store, Wanted, Withdrawal};
 use crate::system::apt::{self, Others};
 use crate::system::cron;
 use crate::system::services::{self, Services};
@@ -55,6 +55,8 @@ pub(crate) enum Request {
         which: Wanted,
         protected: BTreeSet<PathBuf>,
     },
+    /// Ends the access that this snapshot withdraws.
+    Withdraw { index: Blob },
     /// Lets cron, the services of these timers, and these services run only while this host is the writer.
     Gate {
         uses_cron: bool,
@@ -156,6 +158,11 @@ fn perform(request: Request) -> Result<()> {
             let store = Store::of_host();
             snapshot::install_packages(&store, index, which, &protected, Others::AreInstalled, None)
                 .and(apt::allow_services())
+        }
+        Request::Withdraw { index } => {
+            let store = Store::of_host();
+            let _lock = store.lock()?;
+            Withdrawal::by(&store, index)?.map_or(Ok(()), |due| due.carry_out())
         }
         Request::PlaceServices { is_writer } => services::place(is_writer),
         Request::Gate {

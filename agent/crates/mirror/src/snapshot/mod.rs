@@ -9,6 +9,7 @@
 //!
 //! A snapshot has the app's trees, which `places` finds, and normally also the rest of the server (`whole`). Of that rest, a
 //! host leaves out what it has `retained` and its `surroundings`, and `prepare` installs the packages.
+//! A `withdrawal` of an access does not wait for its snapshot.
 
 mod entries;
 mod entry;
@@ -34,6 +35,7 @@ mod tests;
 mod whole;
 #[cfg(test)]
 mod whole_tests;
+mod withdrawal;
 mod write;
 
 pub use entry::Owner;
@@ -56,6 +58,7 @@ pub(crate) use scan::{Contents, Scan, scan, scan_host};
 pub use scope::Scope;
 pub(crate) use scope::{is_in_cache, is_output};
 pub(crate) use sqlite::log_index;
+pub(crate) use withdrawal::Withdrawal;
 
 use crate::disk;
 pub use crate::store::{Batch, Blob, Digest, Store};

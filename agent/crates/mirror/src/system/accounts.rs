@@ -140,6 +140,32 @@ impl Accounts {
         self
     }
 
+    /// These accounts without the access that `later` ones withdraw, and without anything that those grant. A deleted user
+    /// is only locked, because its files keep their owner until the snapshot is installed.
+    pub(crate) fn withdrawn_by(&self, later: &Self) -> Self {
+        let deleted = User {
+            fields: [(Field::Password, LOCKED.to_owned())].into(),
+            ..User::default()
+        };
+        let mut rest = self.clone();
+        for (name, user) in &mut rest.users {
+            let now = later.users.get(name).unwrap_or(&deleted);
+            user.groups.retain(|group| now.groups.contains(group));
+            user.keys.retain(|key| now.keys.contains(key));
+            let restrictions = [
+                (Field::Password, is_usable(user.field(Field::Password))),
+                (Field::Expiry, user.field(Field::Expiry).is_empty()),
+                (Field::Shell, !now.can_log_in()),
+            ];
+            for (field, applies) in restrictions {
+                let value = now.fields.get(&field).filter(|_| applies);
+                user.fields
+                    .extend(value.map(|value| (field, value.clone())));
+            }
+        }
+        rest
+    }
+
     /// What takes this host from the accounts of its last snapshot, `base`, to those of the next. What was withdrawn on
     /// this host since stays so, unless `base` is empty.
     pub(super) fn steps<'a>(
@@ -435,6 +461,29 @@ mod tests {
         let second = ["ann 1000 zsh three +adm @b @c", "www 33 nologin *"];
         host.follow(&second);
         host.assert_has(&second);
+    }
+
+    #[test]
+    fn only_withdrawals_go_ahead_of_their_snapshot() {
+        let installed = accounts(&[
+            "ann 1000 bash one +sudo @a @b",
+            "bob 1001 bash two +adm @b",
+            "cat 1002 nologin !",
+            "dan 1003 bash four @d",
+        ]);
+        let later = accounts(&[
+            "ann 1000 zsh new +adm @b @c",
+            "cat 1002 bash three @c",
+            "dan 1003 nologin four @d",
+            "eve 1004 bash five",
+        ]);
+        let expected = accounts(&[
+            "ann 1000 bash new @b",
+            "bob 1001 bash !",
+            "cat 1002 nologin !",
+            "dan 1003 nologin four @d",
+        ]);
+        assert!(installed.withdrawn_by(&later) == expected);
     }
 
     #[test]

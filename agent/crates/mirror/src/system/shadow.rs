@@ -83,6 +83,11 @@ pub(crate) fn follow(base: &Accounts, target: &Accounts, own: &Logins) -> Result
     Ok(())
 }
 
+/// Whether [`follow`] would change nothing.
+pub(crate) fn has_followed(base: &Accounts, target: &Accounts, own: &Logins) -> Result<bool> {
+    Ok(read()?.steps(base, target, own).is_empty())
+}
+
 /// The users that lack here what they have in `target`.
 pub(crate) fn differing(target: &Accounts, own: &Logins) -> Result<BTreeSet<String>> {
     let (local, none) = (read()?, Accounts::default());
