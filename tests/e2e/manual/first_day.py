@@ -26,16 +26,14 @@ def set_up(team):
         type_in(first, before.example(words))
     type_in(first, before.example("ping", {"-c 5": "-c 1"}))
 
-    # This team prepares and changes each host itself, for which the page names this option.
-    by_hand = {"--service": "--service --set app.mirror=false"}
-    init = page.example("basic-agent init", {"10.0.0.1": first.address} | by_hand)
+    init = page.example("basic-agent init", {"10.0.0.1": first.address})
     interrupt(first, init)
     replies = with_token(type_in(first, init))
     type_in(second, page.example("basic-agent join"), replies)
     # A web server that serves the uploads as another account must reach them on every host.
     third.sh("chmod 700 /srv/shop /srv/shop/media; chown root: /srv/shop/media")
     type_in(third, page.example("basic-agent join"), replies)
-    assert third.sh("stat -c '%a %U' /srv/shop /srv/shop/media") == "711 shop\n755 shop\n"
+    wait(lambda: third.sh("stat -c '%a %U' /srv/shop /srv/shop/media") == "755 shop\n755 shop\n")
     team.check("clustered")
     wait(type_in, first, readme.example("basic-agent status"))
     wait(type_in, second, start.example("basic-agent status"))

@@ -2,6 +2,7 @@
 
 import json
 import re
+import re
 import time
 from datetime import UTC, datetime
 from http.client import HTTPSConnection
@@ -127,6 +128,17 @@ class Team:
         moment = wait(passed, time.time() + 1) + 1
         wait(passed, moment)
         return datetime.fromtimestamp(moment, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+    def wait_mirror_backed_up(self):
+        """The backups get a snapshot up to 30 seconds after the standbys."""
+        writer = wait_writer(self.hosts, "shop")
+
+        def is_stored():
+            log = writer.sh("journalctl -u basic-agent -o cat")
+            *_, newest = re.findall(r'publishing a snapshot of the mirror snapshot="(\w+)"', log)
+            return f"stored with the backups snapshot={newest}" in log
+
+        wait(is_stored)
 
     def wait_well(self):
         def well():

@@ -153,6 +153,7 @@ def test_a_team_follows_the_manual(boot, bucket, authority, mocks):
     first_day.back_up(team)
     first_day.set_up_alerts(team)
     team.wait_well()
+    team.wait_mirror_backed_up()
     check_idle_minute(team.hosts, "/srv/shop")
     later.roll_back(team)
     first_day.add_https(team)

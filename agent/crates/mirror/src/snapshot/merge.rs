@@ -95,6 +95,7 @@ pub(crate) fn differences(local: &Index, target: &Index) -> Listing {
             && !is_bare_directory(change, target)
             // A template engine compiles code into its cache.
             && !(change.to.is_none() && is_in_cache(change.path))
+            && !is_working_file(change, &target.scope)
     }) {
         let how = match (change.from, change.to) {
             (None, _) => "missing",
@@ -127,14 +128,24 @@ impl Listing {
 /// Whether merely looking around changes a path. Even `git status` writes in its repository, a login in the hidden
 /// directories of a home, and a visit in a cache.
 pub(super) fn is_incidental(path: &Path, scope: &Scope) -> bool {
-    let is_hidden_in_home = |above: &Path| {
-        let directory = above.parent().unwrap_or(above);
-        file_name(above).starts_with('.')
-            && (directory == Path::new("/root") || directory.parent() == Some("/home".as_ref()))
-    };
+    let is_hidden_in_home =
+        |above: &Path| file_name(above).starts_with('.') && above.parent().is_some_and(is_home);
     path.iter().any(|name| name == ".git")
         || is_in_cache(path) && !is_code(path)
         || path.ancestors().any(is_hidden_in_home) && !scope.is_apps(path)
+}
+
+/// Whether it is a file that an operator has put into a home on this host, such as a downloaded package or a dump. No program
+/// of the server misses it on another host. A script counts as a change, because a crontab may name it.
+fn is_working_file(change: &Change<'_>, scope: &Scope) -> bool {
+    change.to.is_none()
+        && change.from.is_some_and(|added| added.mode & 0o111 == 0)
+        && change.path.ancestors().skip(1).any(is_home)
+        && !scope.is_apps(change.path)
+}
+
+fn is_home(path: &Path) -> bool {
+    path == Path::new("/root") || path.parent() == Some("/home".as_ref())
 }
 
 /// Whether only one side has a directory outside the app's trees. Its files are changes of their own.

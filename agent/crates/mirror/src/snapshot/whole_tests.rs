@@ -90,6 +90,19 @@ fn a_login_on_a_standby_is_no_difference() {
 }
 
 #[test]
+fn a_download_into_a_home_on_a_standby_is_no_difference() {
+    let shared = "/home /home/ann /opt /root";
+    let writer = server(&format!("{shared} /root/list=1"));
+    let added = "/home/ann/agent.deb=1 /opt/a=1 /root/dump.sql=1 /root/list=2";
+    let mut standby = server(&format!("{shared} {added}"));
+    for (_, entry) in standby.entries.iter_mut() {
+        entry.mode = if entry.is_directory() { 0o755 } else { 0o644 };
+    }
+    let named = differences(&standby, &writer).named;
+    assert_eq!(named, ["/opt/a (added)", "/root/list (changed)"]);
+}
+
+#[test]
 fn a_snapshot_cannot_bring_what_belongs_to_a_host() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::at(directory.path().to_owned());
