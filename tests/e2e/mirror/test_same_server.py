@@ -134,8 +134,9 @@ def test_the_successor_is_the_same_server_and_its_own_host(hosts, seed):
     act([first, twin], team.SINCE + team.random_changes(f"{seed} since", 30))
     for host in others:
         wait(assert_same, host, twin)
-        state = host.sh("systemctl show -P ActiveState -P UnitFileState queue")
-        assert state.split() == ["inactive", "disabled"]
+        # The package's service is enabled after the files have arrived, and waits for the role.
+        wait(host.sh, "systemctl is-enabled queue")
+        assert host.sh("systemctl show -P ActiveEnterTimestampMonotonic queue") == "0\n"
     wait_settled([first, *others])
     idle = snapshot(first)
     holds(lambda: snapshot(first) == idle, 12)
@@ -149,6 +150,7 @@ def test_the_successor_is_the_same_server_and_its_own_host(hosts, seed):
     writer = wait_writer(others, "shop")
     [standby] = set(others) - {writer}
     assert wait(get, writer, ":8080/") == "v1 first"
+    wait(writer.sh, "systemctl is-active queue")
     act([writer, twin], "put /opt/after-the-failover 1")
     for host, identity in zip(others, identities, strict=True):
         wait(assert_same, host, twin)
