@@ -25,6 +25,8 @@ from harness.support import BINARIES, SCRIPTS, parallel, run  # noqa: E402
 ENGINES = os.environ["DATABASE_ENGINES"].split(",")
 # Their tests take minutes each. They run first, so that no worker is idle at the end.
 SLOW_FOLDERS = {"passthrough", "public", "together", "twin"}
+# Their tests keep visitors going and judge the waits, so no two of them run at once.
+BUSY_FOLDERS = {"together", "twin"}
 TIME_ZONES = ("+00:00", "+08:00", "-03:30")
 
 
@@ -64,6 +66,8 @@ def pytest_collection_modifyitems(items):
     for item in items:
         engine = item.callspec.params.get("engine") if hasattr(item, "callspec") else None
         group = engine if engine in engines.SERVERS else item.path.stem
+        if item.path.parent.name in BUSY_FOLDERS:
+            group = "busy"
         item.add_marker(pytest.mark.xdist_group(group))
     items.sort(key=lambda item: item.path.parent.name not in SLOW_FOLDERS)
 

@@ -5,6 +5,7 @@ Their apps connect to the database anew for each request, as PHP and Django do b
 
 import os
 import ssl
+import time
 from collections.abc import Sequence
 from contextlib import closing
 from functools import partial
@@ -221,8 +222,9 @@ class Site:
         parallel(lambda host: join(host, first), others)
         wait_settled(self.hosts)
 
-    def visit(self, host: Machine, *paths: str) -> None:
-        """Requests the paths in turn on one connection."""
+    def visit(self, host: Machine, *paths: str) -> list[float]:
+        """Requests the paths in turn on one connection. Returns when each response had arrived."""
+        times = []
         unchecked = ssl.create_default_context()
         unchecked.check_hostname, unchecked.verify_mode = False, ssl.CERT_NONE
         connection = HTTPSConnection(host.address, timeout=TIMEOUT, context=unchecked)
@@ -232,6 +234,8 @@ class Site:
                 response = connection.getresponse()
                 body = response.read()
                 assert response.status == 200 and len(body) > 10_000, f"{path}: {body[:300]!r}"
+                times.append(time.time())
+        return times
 
     def _visit_if_open(self, host: Machine, *paths: str) -> bool:
         """The site is down for a moment while the agent takes over its servers."""

@@ -10,11 +10,12 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
+from harness.cpu import CpuShare
 from harness.support import BINARIES, SCRIPTS, Process, run, wait
 
 OWN_SYSTEM = "own"
 # systemd-nspawn takes the cgroup of PID 1 for the root, so it gets a PID namespace too.
-ENTER_CGROUP = """echo $$ >"$0/cgroup.procs"
+ENTER_CGROUP = """for cgroup in $0; do echo $$ >$cgroup/cgroup.procs; done
 exec unshare --cgroup --pid --kill-child --mount-proc "$@"
 """
 # Without redirect_dir, an overlay cannot rename a database's directory.
@@ -59,6 +60,8 @@ class Machine:
     options = ()
     # A real host has fanotify, with which the agent watches writes. Most containers lack it.
     has_fanotify = True
+    # With a weight, all its processes share that much of the CPU time. See `CpuShare`.
+    cpu_weight = None
     # Where the commands of a test are sought.
     search_path = "/usr/sbin:/usr/bin"
 
@@ -70,9 +73,12 @@ class Machine:
         self.network = node.network
         cgroups = run("findmnt", "--types=cgroup2", "--first-only", "-no", "TARGET").strip()
         self.cgroup = Path(tempfile.mkdtemp(prefix="basic-test-", dir=cgroups))
+        self.cpu = CpuShare(self.cgroup) if self.cpu_weight else None
         self.container = Process(node.directory / "machine.log")
         node.cleanup.callback(self.close)
         self.mounts = {"/opt/sample-server": BINARIES / "sample-server"} | mounts
+        if self.cpu:
+            self.cpu.set_weight(self.cpu_weight)
         self.power_on()
 
     def power_on(self):
@@ -82,9 +88,11 @@ class Machine:
         arguments = (self.disk, self.target, self.first_boot, self.system, *options)
         boot = ("sh", "-ec", BOOT, "sh", *arguments)
         # systemd leaves its own cgroups behind, so each boot gets a new one.
-        cgroup = tempfile.mkdtemp(dir=self.cgroup)
+        cgroups = tempfile.mkdtemp(dir=self.cgroup)
+        if self.cpu and self.cpu.legacy:
+            cgroups += f" {self.cpu.legacy}"
         with self.network:
-            self.container.start("sh", "-ec", ENTER_CGROUP, cgroup, *boot)
+            self.container.start("sh", "-ec", ENTER_CGROUP, cgroups, *boot)
 
     def init(self):
         """The process id of the container's systemd."""
@@ -122,3 +130,5 @@ class Machine:
         self.destroy()
         for path, _, _ in os.walk(self.cgroup, topdown=False):
             wait(os.rmdir, path)
+        if self.cpu:
+            self.cpu.close()

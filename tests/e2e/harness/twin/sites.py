@@ -22,9 +22,13 @@ from harness.twin.record import Reply
 
 # The hosts have no DNS server.
 NO_DNS = {"app.dismiss": f"name:{twin_site.NAME}"}
+# A slow response counts as an outage, so the tests beside this one must not starve its hosts.
+VISITED_WEIGHT = 16
 
 
 class SiteHost(Host):
+    cpu_weight = 2
+
     def __init__(self, node: Node, engine: str) -> None:
         self.directory = node.directory
         # The app's flags are not on the host's disk, so they can change while that is full.
@@ -83,7 +87,10 @@ def twin_sites(
         log(f"setting up {engine} with --run-on {run_on} in {directory}")
         *hosts, twin = machines = [SiteHost(node, engine) for node in nodes.add(4)]
         parallel(SiteHost.install, machines)
-        yield Sites(_form_cluster(hosts, run_on, values), twin, outside, run_on)
+        cluster = _form_cluster(hosts, run_on, values)
+        for machine in machines:
+            machine.cpu.set_weight(VISITED_WEIGHT)
+        yield Sites(cluster, twin, outside, run_on)
 
 
 def _form_cluster(hosts: list[SiteHost], run_on: str, values: Mapping[str, object]) -> Members:
