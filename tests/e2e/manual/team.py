@@ -2,7 +2,6 @@
 
 import json
 import re
-import re
 import time
 from datetime import UTC, datetime
 from http.client import HTTPSConnection
