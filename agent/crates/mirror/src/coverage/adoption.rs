@@ -11,12 +11,11 @@ use basic_agent_config::Config;
 use basic_directories::AdoptedPath;
 use basic_os::host::files::{self, Format};
 use basic_os::host::names;
-use basic_os::host::units::full_name;
 use basic_os::paths::if_present;
 use tracing::warn;
 
 use super::Inspector;
-use crate::inventory::{Evidence, Obstacle, Verdict, release_link};
+use crate::inventory::{Evidence, Obstacle, Scope, Verdict, release_link};
 use crate::node::Mirror;
 use crate::snapshot::log_index;
 use crate::system::services;
@@ -56,12 +55,17 @@ impl Adopter {
     }
 
     /// Acts on the inventory's evidence, if this node is the writer. Returns whether this node's adopted paths have changed
-    /// since the last call. It blocks.
-    pub(super) fn step(&mut self, inspector: &Inspector, settings: &Config) -> bool {
+    /// since the last call. `configured` names the app's units. It blocks, and starts no program, because responses wait for it.
+    pub(super) fn step(
+        &mut self,
+        inspector: &Inspector,
+        settings: &Config,
+        configured: &Scope,
+    ) -> bool {
         let before = self.known.clone();
         self.refresh(inspector);
         if self.mirror.decides_adoptions() {
-            self.decide(inspector, settings);
+            self.decide(inspector, settings, configured);
         }
         self.known != before
     }
@@ -74,13 +78,13 @@ impl Adopter {
         }
     }
 
-    fn decide(&mut self, inspector: &Inspector, settings: &Config) {
+    fn decide(&mut self, inspector: &Inspector, settings: &Config, configured: &Scope) {
         if self.retried.elapsed() > RETRY_INTERVAL {
             self.retried = Instant::now();
             inspector.inventory.lock().verdicts.clear();
             self.stores.retain(|store, _| store.exists());
         }
-        self.note_stores(inspector, settings);
+        self.note_stores(inspector, configured);
         let mut uncopied = self.mirror.adopted_databases();
         uncopied.retain(|_| !settings.replicates_sqlite_files());
         for file in &uncopied {
@@ -151,13 +155,12 @@ impl Adopter {
     }
 
     /// Finds the stores that the app has open, and the SQLite files of the server's other services.
-    fn note_stores(&mut self, inspector: &Inspector, settings: &Config) {
+    fn note_stores(&mut self, inspector: &Inspector, configured: &Scope) {
         for store in inspector.open_stores() {
             self.note_store(&store, Obstacle::OpenStore);
         }
         let mut inventory = inspector.inventory.lock();
-        let mut of_app = services::gated();
-        of_app.extend(settings.units().into_iter().map(full_name));
+        let of_app = &services::gated() | &configured.units;
         for (file, unit) in self.mirror.open_databases() {
             if of_app.contains(&unit) || log_index(&file).exists() {
                 if self.stores.get(&file) == Some(&Obstacle::NotInWalMode) {

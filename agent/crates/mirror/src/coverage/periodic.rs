@@ -290,7 +290,7 @@ impl Worker {
         let began = Instant::now();
         let inventory = &self.inspector.inventory;
         inventory.lock().set_dismissed(&settings.dismiss);
-        let has_changed = adopter.step(&self.inspector, settings);
+        let has_changed = adopter.step(&self.inspector, settings, &self.configured);
         self.barrier.note_decided(began.into_std());
         if has_changed && let Some(observer) = &mut self.observer {
             observer.set_scope(self.inspector.scope(&self.configured));
