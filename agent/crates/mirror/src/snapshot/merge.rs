@@ -53,9 +53,10 @@ pub(super) fn changes<'a>(
         is_own: !is_alike(change.from, base.get(change.path)) && !is_alike(change.from, change.to),
         ..change
     }));
-    // A program of the host may expect its directory, although that has nothing to copy.
+    // A program of the host may expect its directory, although that has nothing to copy. One that a snapshot has brought goes,
+    // also if its owner's account was deleted before.
     all.retain(|change| {
-        !is_bare_directory(change, target) || change.from.is_none() || !change.is_own
+        !is_bare_directory(change, target) || change.from.is_none() || base.contains(change.path)
     });
     if own == OwnChanges::Replace {
         return all;

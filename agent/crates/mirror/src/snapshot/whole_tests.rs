@@ -80,6 +80,17 @@ fn only_the_command_mirror_replaces_a_hosts_changes_outside_the_trees() {
 }
 
 #[test]
+fn a_deleted_home_goes_although_it_has_got_another_owner() {
+    let (base, target) = (server("/home /home/ann"), server("/home"));
+    let mut local = server("/home /home/ann");
+    let (_, home) = local.entries.iter_mut().last().unwrap();
+    Arc::make_mut(&mut home.owner).user = "bob".to_owned();
+    let changes = merge::changes(&base.entries, &local, &target, OwnChanges::Keep);
+    let paths = Vec::from_iter(changes.iter().map(|change| change.path.to_str().unwrap()));
+    assert_eq!(paths, ["/home/ann"]);
+}
+
+#[test]
 fn a_login_on_a_standby_is_no_difference() {
     let writer = server("/home /home/ann /root /srv /srv/shop");
     let visited = "/home /home/ann /home/ann/.cache /home/ann/.cache/motd=1 /root /root/.wget-hsts=1 /srv /srv/shop";
