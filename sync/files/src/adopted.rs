@@ -267,19 +267,28 @@ impl Directories {
 
     /// A path that this node has adopted, and that no live node has caught up with yet.
     pub fn uncopied_adoption(&self) -> Option<PathBuf> {
+        self.uncopied_for(Duration::ZERO).pop()
+    }
+
+    /// The paths that the writer has adopted, and whose first copy responses no longer wait for.
+    pub fn unprotected_adoptions(&self) -> Vec<PathBuf> {
+        if !self.0.is_writer.load(Relaxed) {
+            return Vec::new();
+        }
+        self.uncopied_for(FIRST_COPY_WAIT)
+    }
+
+    fn uncopied_for(&self, time: Duration) -> Vec<PathBuf> {
         let members = self.0.members.borrow().clone();
         let trees = self.trees();
         let is_uncopied =
             |tree: &&Arc<Tree>| tree.outcome_while_new(&members) == Some(Outcome::Pending);
-        Some(
-            trees
-                .iter()
-                .find(is_uncopied)?
-                .adoption
-                .as_ref()?
-                .path
-                .path(),
-        )
+        let adoptions = trees
+            .iter()
+            .filter(is_uncopied)
+            .flat_map(|tree| &tree.adoption);
+        let old = adoptions.filter(|adoption| adoption.opened.elapsed() >= time);
+        old.map(|adoption| adoption.path.path()).collect()
     }
 
     /// Returns once this node has the files that the live nodes have at the adopted paths.

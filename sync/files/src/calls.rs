@@ -103,7 +103,7 @@ async fn respond(own: &Directories, peer: &str, request: Request) -> Outcome {
         Request::Hold { age, is_write } => {
             let now = Instant::now();
             let sent = now.checked_sub(age).unwrap_or(now);
-            own.hold_here(sent, is_write).await
+            own.hold(sent, crate::hold::earliest(sent), is_write).await
         }
         Request::CatchUp(names) => {
             let all = own.trees();

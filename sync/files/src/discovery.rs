@@ -2,11 +2,12 @@
 //!
 //! A tree hears only of the writes below its root. The caller watches the rest of the host, and [adopts](crate::adopted) the
 //! paths that the app writes to there. A response first waits for that decision, and then for the new tree's first copy.
+//! Only the responses to writes do, because a read hardly ever stores the first file of a directory.
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 
 use crate::Directories;
 
@@ -25,9 +26,18 @@ impl Directories {
         let _ = self.0.discovery.set(discovery);
     }
 
-    /// What the response to a request must ask before it looks at the trees. Reads are the most of a site's requests, and
-    /// hardly ever store the first file of a directory.
-    pub(crate) fn discovery(&self, is_write: bool) -> Option<&dyn Discovery> {
-        self.0.discovery.get().filter(|_| is_write).map(Arc::as_ref)
+    /// Waits until the new paths that a request may have written to `since` that time are adopted and copied. Returns false
+    /// if that takes too long.
+    pub(crate) async fn await_new_paths(&self, since: Instant) -> bool {
+        if let Some(discovery) = self.0.discovery.get()
+            && !discovery.decided(since).await
+        {
+            return false;
+        }
+        let trees = self.trees();
+        let members = self.0.members.subscribe();
+        let new = trees.iter().filter(|tree| tree.awaits_first_copy(since));
+        let copies = join_all(new.map(|tree| tree.await_first_copy(&members))).await;
+        !copies.contains(&false)
     }
 }

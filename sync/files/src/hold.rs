@@ -128,11 +128,6 @@ impl Tree {
     ) -> Outcome {
         if self.is_untouched(earliest(sent), is_write) {
             return Outcome::Replicated;
-        } else if is_write
-            && self.awaits_first_copy(earliest(sent))
-            && !self.await_first_copy(members).await
-        {
-            return Outcome::Pending;
         }
         let current = members.borrow().clone();
         if let Some(outcome) = self.outcome_while_new(&current) {

@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use basic_os::host::names;
 use parking_lot::RwLock;
 use wildmatch::WildMatch;
 
@@ -14,6 +15,8 @@ use crate::entry::parents;
 
 /// Starts the name of a file that is still being received. Page replication uses it too, at any depth.
 pub(crate) const STAGING_PREFIX: &str = ".basic-agent-incoming-";
+
+const SCRATCH_DIRECTORIES: [&str; 6] = [".cache", "cache", "log", "logs", "temp", "tmp"];
 
 /// Whether these patterns exclude a path, which is relative to its replicated directory.
 pub fn is_ignored(patterns: &[String], path: &Path) -> bool {
@@ -63,6 +66,19 @@ impl Ignore {
             patterns: Vec::new(),
             adopted: Some(Adopted { path, dismissed }),
         }
+    }
+
+    /// Whether it is a cache, a log or a temporary file within an adopted directory. Those are copied, because they may be
+    /// data after all, but no response waits for them. A configured directory has its patterns instead.
+    pub(crate) fn is_scratch(&self, key: &[u8]) -> bool {
+        self.adopted.as_ref().is_some_and(|own| {
+            let path = Path::new(OsStr::from_bytes(key));
+            let inner = path.strip_prefix(own.path.entry().unwrap_or_default());
+            inner.is_ok_and(|inner| {
+                let is_named = |name| SCRATCH_DIRECTORIES.iter().any(|known| name == *known);
+                inner.iter().any(is_named) || names::is_log(inner)
+            })
+        })
     }
 
     /// Whether everything in a directory is ignored.

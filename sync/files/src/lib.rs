@@ -370,7 +370,7 @@ impl Directories {
     /// Whether a request that this node's app received after `sent` has certainly changed no file. Does not wait.
     pub fn is_untouched(&self, sent: Instant, is_write: bool) -> bool {
         // A decision adds its tree before it ends, so the trees are read last.
-        let discovery = self.discovery(is_write);
+        let discovery = self.0.discovery.get().filter(|_| is_write);
         discovery.is_none_or(|discovery| discovery.is_decided(sent))
             && (self.0.trees.borrow().iter()).all(|tree| tree.is_untouched(sent, is_write))
     }
@@ -378,12 +378,18 @@ impl Directories {
     /// Waits, for a bounded time, until the other nodes have the files that this node's app has closed since `sent`.
     /// A write also waits for what has been written to open files.
     pub async fn hold_here(&self, sent: Instant, is_write: bool) -> Outcome {
+        self.hold(sent, sent, is_write).await
+    }
+
+    /// The request was certainly not sent before `not_before`. Few requests must wait for an adoption, which takes seconds.
+    async fn hold(&self, sent: Instant, not_before: Instant, is_write: bool) -> Outcome {
         if self.is_untouched(hold::earliest(sent), is_write) {
             return Outcome::Replicated;
         }
-        let of_new_paths = match self.discovery(is_write) {
-            Some(discovery) if !discovery.decided(hold::earliest(sent)).await => Outcome::Pending,
-            _ => Outcome::Replicated,
+        let of_new_paths = if !is_write || self.await_new_paths(not_before).await {
+            Outcome::Replicated
+        } else {
+            Outcome::Pending
         };
         let trees = self.trees();
         let members = self.0.members.subscribe();

@@ -129,6 +129,8 @@ struct State {
     writes: Vec<Request>,
     is_root_gone: bool,
     last_change: u64,
+    /// The part of `ticket + events` that is due to files for which no response waits.
+    scratch_count: u64,
 }
 
 struct Writes {
@@ -427,7 +429,7 @@ impl Watcher {
             return state;
         }
         self.last_change.store(u64::MAX, SeqCst);
-        let before = (state.ticket, state.events);
+        let before = (state.ticket, state.awaitable_count());
         let mut buffer = [MaybeUninit::uninit(); 4096];
         let mut events = inotify::Reader::new(&self.inotify, &mut buffer);
         let mut count = 0;
@@ -438,7 +440,7 @@ impl Watcher {
             count += 1;
         }
         // Unread events may be changes too.
-        if (state.ticket, state.events) != before || state.is_root_gone || count >= EVENTS_MAX {
+        if state.awaitable_count() != before.1 || state.is_root_gone || count >= EVENTS_MAX {
             state.last_change = self.micros(Instant::now()) + 1;
         }
         if state.ticket != before.0 || state.is_root_gone {
@@ -492,9 +494,25 @@ impl State {
             }
             None => flags.contains(ReadFlags::CLOSE_WRITE) && !is_pending(),
         };
-        if !(ignore.covers(&key) || is_routine && databases.is_exempt(&key)) {
-            self.record_path(key, flags);
+        if ignore.covers(&key) || is_routine && databases.is_exempt(&key) {
+            return;
+        } else if ignore.is_scratch(&key) && self.changes.len() + 1 < PATHS_MAX {
+            return self.record_scratch(key, flags);
         }
+        self.record_path(key, flags);
+    }
+
+    /// Records the change, and leaves the directory quiet for the responses.
+    fn record_scratch(&mut self, key: Key, flags: ReadFlags) {
+        let (count, unwatched_until) = (self.awaitable_count(), self.unwatched_until);
+        self.record_path(key, flags);
+        self.scratch_count += self.awaitable_count() - count;
+        self.unwatched_until = unwatched_until;
+    }
+
+    /// Grows with each change that a response must wait for.
+    fn awaitable_count(&self) -> u64 {
+        self.ticket + self.events - self.scratch_count
     }
 
     fn record_path(&mut self, key: Key, flags: ReadFlags) {

@@ -22,6 +22,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
             database.execute("create table if not exists notes (text)")
             database.execute("insert into notes values (?)", [text])
             database.close()
+        elif path.suffix == ".eml":
+            draft = pathlib.Path("/var/tmp", path.name)
+            draft.write_text(text)
+            os.link(draft, path)
+            draft.unlink()
         else:
             path.with_suffix(".part").write_text(text)
             os.replace(path.with_suffix(".part"), path)

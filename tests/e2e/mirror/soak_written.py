@@ -12,7 +12,7 @@ from mirror.servers import STORAGE, apt, findings, install_local_package, setup,
 OTHER_SERVICE = scribe.WORKER.replace("User=shop\n", "")
 DATABASE = "/var/www/book/data/site.db"
 BUSY_WRITER = """import sqlite3, time
-database = sqlite3.connect("/etc/book/busy.db", isolation_level=None)
+database = sqlite3.connect("/data/a:b/busy.db", isolation_level=None)
 database.executescript("pragma journal_mode = wal; create table if not exists notes (text)")
 for number in range(100_000):
     database.execute("insert into notes values (?)", [f"{number:2000}"])
@@ -155,16 +155,17 @@ def test_a_busy_sqlite_file_that_is_not_adopted_is_copied_whole_and_reported(hos
         "/etc/systemd/system/book.service",
         "[Service]\nUser=shop\nExecStart=python3 /opt/book/busy.py\n",
     )
-    first.sh("install -d -o shop /etc/book; systemctl start book")
-    wait(lambda: "/etc/book" in findings(first, "state-not-replicated"))
+    # No path with a colon is adopted.
+    first.sh("install -d -o shop /data/a:b; systemctl start book")
+    wait(lambda: "/data/a:b" in findings(first, "state-not-replicated"))
     wait(lambda: "but that can lose the data in" in second.sh("basic-agent status"))
 
     counts = set()
-    copy = "rm -f /var/tmp/busy.db*; cp -p /etc/book/busy.db* /var/tmp"
+    copy = "rm -f /var/tmp/busy.db*; cp -p /data/a:b/busy.db* /var/tmp"
     while len(counts) < 3:
         wait(second.sh, f"flock /var/lib/basic-agent/mirror sh -c '{copy}'")
         counts.add(len(scribe.notes(second, "/var/tmp/busy.db")))
-        wait(second.sh, "! cmp -s /etc/book/busy.db-wal /var/tmp/busy.db-wal")
+        wait(second.sh, "! cmp -s /data/a:b/busy.db-wal /var/tmp/busy.db-wal")
 
 
 def test_a_later_redis_is_reported_and_a_service_outlives_the_agent(hosts):

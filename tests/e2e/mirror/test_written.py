@@ -3,7 +3,7 @@
 from harness.steps.systemd import is_active, wait_writer
 from harness.support import holds, wait
 from mirror import scribe
-from mirror.servers import findings, wait_settled
+from mirror.servers import STORE, findings, wait_settled
 
 # Each file with the path that the cluster adopts for it.
 WRITTEN = {
@@ -29,7 +29,7 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
     scribe.cluster(everything)
     first.write("/etc/systemd/system/worker.service", scribe.WORKER)
     first.sh("""install -d -o shop -m 750 /data/scans /data/tmp-orders /var/www/book/data
-        install -d -o shop /data/invoices /etc/shop
+        install -d -o shop /data/invoices /data/later /etc/shop /var/inbox
         echo old >/data/scans/old.txt; echo deleted >/data/scans/deleted.txt
         chown shop: /srv/shop; systemctl enable --now worker""")
     for host in others:
@@ -52,9 +52,15 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
     assert "can lose the data" not in first.sh("basic-agent status")
     assert first.sh("systemctl show -P MainPID basic-agent shop worker") == agent
 
-    # The last response before the failover acknowledges the first file in its place.
-    files = [*WRITTEN, "/data/scans/2028/01/new.txt", "/data/invoices/2028/1.txt"]
+    # The last responses before the failover acknowledge the first files in their places.
+    files = [
+        *WRITTEN,
+        "/data/scans/2028/01/new.txt",
+        "/data/invoices/2028/1.txt",
+        "/var/inbox/1.eml",
+    ]
     assert all([scribe.store(first, file, "last") for file in files])
+    first.sh("echo unsent >/data/later/0.txt; sync /data/later/0.txt")
     first.destroy()
     writer = wait_writer(others, "shop")
     [standby] = set(others) - {writer}
@@ -72,11 +78,14 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
     assert not is_active(standby, "worker")
 
     # The lost host has missed a path, and the operator gives another one up.
-    writer.sh("install -d -o shop /data/later")
     scribe.store(writer, "/data/later/1.txt", "later")
     wait(lambda: "/data/later" in scribe.adopted(standby))
     first.boot()
     wait(first.sh, "grep later /data/later/1.txt")
+    # What it alone had there is saved and reported.
+    wait(lambda: "have replaced changes" in findings(writer, "mirror-diverged"))
+    assert first.sh(f"cat {STORE}/saved/*/data/later/0.txt") == "unsent\n"
+    first.sh(f"rm -r {STORE}/saved/*")
     # A writer that has crashed may have had further commits.
     wait(first.sh, "rm /var/www/book/data/site.db.saved-*")
     wait_settled(everything)

@@ -1,5 +1,7 @@
 //! Paths that are adopted while the nodes run.
 
+use futures_util::future::BoxFuture;
+
 use super::*;
 use crate::{AdoptedPath, Discovery, FeedCursor, Source};
 
@@ -138,12 +140,35 @@ async fn a_response_is_pending_after_a_short_wait_for_nodes_that_have_not_adopte
     source.trees()[1].addition.settled().await;
     assert_eq!(source.uncopied_adoption(), Some("/data".into()));
     assert_eq!(cluster.store(0, "/data/2", "2").await, Outcome::Pending);
+    source.set_writer(true);
+    assert_eq!(source.unprotected_adoptions(), [Path::new("/data")]);
     assert!(!source.is_behind() && !source.lacks_files());
     assert!(source.status()[1].problems.is_empty());
     cluster.adopt("/data").await;
     assert_eq!(cluster.text(1, "/data/2").unwrap(), "2");
     assert_eq!(cluster.store(0, "/data/3", "3").await, Outcome::Replicated);
     assert_eq!(source.uncopied_adoption(), None);
+}
+
+#[tokio::test]
+async fn a_cache_in_an_adopted_directory_is_copied_and_holds_no_response() {
+    let cluster = Cluster::start(2).await;
+    write(&cluster.at(0, "/srv/tmp/1"), "1").unwrap();
+    cluster.adopt("/srv/tmp").await;
+    assert_eq!(
+        cluster.store(0, "/srv/tmp/2", "2").await,
+        Outcome::Replicated
+    );
+    for (path, is_held) in [
+        ("/srv/tmp/cache/a3/page", false),
+        ("/srv/tmp/app.log", false),
+        ("/srv/tmp/3", true),
+    ] {
+        let sent = Instant::now();
+        write(&cluster.at(0, path), "new").unwrap();
+        assert_eq!(!cluster.node(0).is_untouched(sent, true), is_held, "{path}");
+        until(path, || cluster.text(1, path).is_some()).await;
+    }
 }
 
 #[tokio::test]

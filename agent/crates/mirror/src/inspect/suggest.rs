@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// The system's trees that hold settings or programs. An app that writes there keeps state there.
 const LASTING_TREES: [&str; 6] = ["/bin", "/boot", "/etc", "/lib", "/sbin", "/usr"];
+/// Apache and PHP give their logs these names.
+const SERVER_LOGS: [&str; 3] = ["access_log", "error_log", "php_errorlog"];
 
 /// Why files need no replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +47,7 @@ impl fmt::Display for Harmless {
 /// above them do not count, because an app may well be installed in `/opt/vendor`.
 pub(crate) fn of_file(file: &Path, roots: &BTreeSet<PathBuf>) -> Option<(PathBuf, Harmless)> {
     let by_directory = of_directory(file.parent()?, roots);
-    let by_name = if names::is_log(file) {
+    let by_name = if names::is_log(file) || SERVER_LOGS.contains(&file_name(file)) {
         Some(Harmless::Logs)
     } else {
         (names::is_disposable_file(file) || names::is_lock(file)).then_some(Harmless::Temporary)
@@ -164,6 +166,7 @@ mod tests {
             ("/data/upload_tmp/a", Some(Harmless::Temporary)),
             ("/data/travel-log/a", None),
             ("/data/app.log", Some(Harmless::Logs)),
+            ("/data/error_log", Some(Harmless::Logs)),
             ("/etc/shop/secret-key", None),
             ("/usr/lib/shop/notes.json", None),
             ("/var/lib/nginx/body/1", Some(Harmless::Runtime)),

@@ -115,8 +115,8 @@ struct Held {
     changed: SystemTime,
     /// It has, or may yet be renamed to, a path that needs adopting.
     may_be_data: bool,
-    /// The name under which a flush has reported it.
-    reported: Option<PathBuf>,
+    /// The names under which a flush has reported it.
+    reported: Vec<PathBuf>,
 }
 
 /// Connects to the agent's socket, and reports until that is closed.
@@ -244,13 +244,13 @@ impl Watcher {
         let mut all = std::mem::take(&mut self.held);
         let newest = all.iter_mut().rev().filter(|held| held.may_be_data);
         for held in newest.take(FLUSH_FILES_MAX) {
-            let name = path_of(held.file.as_fd()).ok();
-            let name = name.filter(|name| !is_unlinked(name) && self.may_be_data(name));
-            held.may_be_data = name.is_some();
-            if let Some(name) = name {
+            let (names, is_linked) = self.names_of(held)?;
+            for name in &names {
                 self.report_name(name.clone(), held)?;
-                held.reported = Some(name);
             }
+            // The search for links is too costly for each flush.
+            held.may_be_data = !is_linked && names.iter().any(|name| self.may_be_data(name));
+            held.reported = names;
         }
         self.line.has_news = all.iter().any(|held| held.may_be_data);
         self.held = all;
@@ -403,7 +403,7 @@ impl Watcher {
             since: Instant::now(),
             changed: change_time(&metadata),
             may_be_data: !is_deployment && self.may_be_data(&path),
-            reported: None,
+            reported: Vec::new(),
         };
         self.line.has_news |= held.may_be_data;
         // The deployment reports its writes as soon as its script has ended.
@@ -495,8 +495,17 @@ impl Watcher {
     }
 
     fn report(&mut self, held: &Held) -> io::Result<()> {
+        let (names, _) = self.names_of(held)?;
+        names
+            .into_iter()
+            .try_for_each(|name| self.report_name(name, held))
+    }
+
+    /// The present names of a file, and whether it has hard links.
+    fn names_of(&mut self, held: &Held) -> io::Result<(Vec<PathBuf>, bool)> {
         let (Ok(metadata), Ok(file)) = (held.file.metadata(), path_of(held.file.as_fd())) else {
-            return self.report_unclear(Doubt::Any);
+            self.report_unclear(Doubt::Any)?;
+            return Ok((Vec::new(), false));
         };
         let is_unlinked = is_unlinked(&file);
         let has_other_names = metadata.nlink() > u64::from(!is_unlinked);
@@ -508,15 +517,13 @@ impl Watcher {
                 None => self.report_unclear(Doubt::Any)?,
             }
         }
-        names
-            .into_iter()
-            .try_for_each(|name| self.report_name(name, held))
+        Ok((names, has_other_names))
     }
 
     fn report_name(&mut self, file: PathBuf, held: &Held) -> io::Result<()> {
         let writer = &held.writer;
         let is_deployment = writer.kind == WriterKind::Deployment;
-        if self.is_covered(&file) != is_deployment || held.reported.as_ref() == Some(&file) {
+        if self.is_covered(&file) != is_deployment || held.reported.contains(&file) {
             return Ok(());
         }
         let directory = file.parent().unwrap_or(&file).to_owned();

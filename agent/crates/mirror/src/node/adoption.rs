@@ -26,6 +26,7 @@ use super::Mirror;
 use super::report::{self, Role};
 use crate::error::{Result, about};
 use crate::inventory::Obstacle;
+use crate::snapshot;
 use crate::{WAIT_INTERVAL, blocking};
 
 /// The mirror has programs check root's files there, and reloads them.
@@ -163,12 +164,31 @@ impl Mirror {
                     outcome = outcome.and(directories.release(&path).map_err(about(path.path())));
                 }
             }
+            if source == Source::Peers {
+                let present = directories.adopted();
+                let new = wanted.iter().filter(|path| !present.contains(path));
+                this.save_own_changes(&Vec::from_iter(new.map(AdoptedPath::path)))?;
+            }
             for path in &wanted {
                 outcome = outcome.and(directories.adopt(path, source).map_err(about(path.path())));
             }
             outcome
         };
         blocking(move || this.change_adopted(|directories| change(&this, directories))).await
+    }
+
+    /// A standby sets aside what differs from the writer's files, and mostly that is just the mirror's older copy. But a former
+    /// writer may have files there that no other host has, and nothing else would report their disappearance. It blocks.
+    fn save_own_changes(&self, paths: &[PathBuf]) -> Result<()> {
+        let state = self.store.state()?;
+        let was_writer = state.current().is_some_and(|head| head.node == self.node());
+        if paths.is_empty() || !was_writer && self.own.borrow().own_changes.count == 0 {
+            return Ok(());
+        }
+        snapshot::save_own_changes(&self.store, &snapshot::protected(&self.settings())?, paths)?;
+        let conflicts = self.store.conflicts()?;
+        self.update(|own| own.conflicts = conflicts);
+        Ok(())
     }
 
     /// It blocks.

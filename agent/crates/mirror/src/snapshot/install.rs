@@ -193,6 +193,25 @@ fn merge_base(mut base: Index, state: &State, head: &Head, local: &Index) -> Ind
     base
 }
 
+/// Saves the files at or below `paths` that differ from this host's snapshot, and has them reported as conflicts. The caller
+/// holds the store's lock.
+pub(crate) fn save_own_changes(
+    store: &Store,
+    protected: &BTreeSet<PathBuf>,
+    paths: &[PathBuf],
+) -> Result<()> {
+    let Some(head) = store.state()?.current().cloned() else {
+        return Ok(());
+    };
+    let mut last = Index::read(store, head.index)?.into_fitting()?;
+    let retained = Retained::beside(store, &last)?;
+    let protected = protected | &last.scope.hosts_roots();
+    let local = scan_beside(store, &mut last, &protected, &retained, &|_| {})?.index;
+    let mut changes = merge::changes(&last.entries, &local, &last, OwnChanges::Replace);
+    changes.retain(|change| paths.iter().any(|path| change.path.starts_with(path)));
+    save(store, &changes, true).map(drop)
+}
+
 /// Writes an index's files on a host that is no node yet. It can be repeated after an interruption.
 pub fn overlay(store: &Store, index: Blob, how: Overlay) -> Result<()> {
     let _lock = store.lock()?;
