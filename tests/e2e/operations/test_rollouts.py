@@ -107,6 +107,7 @@ def test_a_script_that_fails_on_the_last_node_is_rolled_back_in_turn(site):
     assert started.count("last-fails first") == 2 and "half first" not in started
 
 
+@pytest.mark.soak
 def test_a_shared_file_is_taken_back_in_turn(site):
     site.start(nodes=2)
     first, second = nodes = site[:2]

@@ -70,6 +70,7 @@ def test_both_writers_move_together_and_lose_no_row(hosts):
     wait(writer.cli, f"database --name {NAME} verify")
 
 
+@pytest.mark.soak
 def test_a_server_that_cannot_start_stops_no_other(hosts):
     hosts.start(ROWS)
     first, *others = hosts
@@ -176,6 +177,7 @@ def test_every_kind_of_backup_has_both_servers(hosts, bucket, directory):
     wait(lambda: both() == [{"saved", "last"}] * 2)
 
 
+@pytest.mark.soak
 def test_a_restore_to_a_time_before_a_server_was_added_leaves_that_server(hosts, directory):
     host = hosts[0]
     hosts.configure("backup", dir=str(directory / "backups"), continuous=True)
@@ -201,6 +203,7 @@ def test_a_restore_to_a_time_before_a_server_was_added_leaves_that_server(hosts,
     wait(lambda: (marks(host.db), marks(host.further)) == (set(), {"later"}))
 
 
+@pytest.mark.soak
 def test_a_recovery_refuses_a_newest_backup_that_lacks_a_server(hosts, directory):
     host = hosts[0]
     key, store = directory / "key", directory / "backups"

@@ -11,6 +11,7 @@ def mounts():
     return MOUNTS
 
 
+@pytest.mark.soak
 def test_the_site_keeps_its_address(boot, directory):
     site = Nginx()
     with live_site(boot, directory, site, 3) as (internet, machines):
