@@ -466,7 +466,12 @@ impl Tree {
     }
 
     /// The version is dated by its modification time, so the later of two writers wins. It beats a joining node's.
-    fn keep_provisional(&self, index: &mut Index, key: &[u8], record: Record) -> io::Result<()> {
+    pub(crate) fn keep_provisional(
+        &self,
+        index: &mut Index,
+        key: &[u8],
+        record: Record,
+    ) -> io::Result<()> {
         let modified = record
             .stat
             .map_or(0, |stat| stat.modified.min(stat.changed));

@@ -5,28 +5,29 @@
 //!   single file, and its own owner, mode and deletion are replicated like any other change.
 //! - The tree's name spells the path, which is the same on all hosts. So a backup needs no list of these trees, and
 //!   neither does a restart: the trees whose indexes exist are the adopted ones.
-//! - Its first copy may take minutes, so responses wait for that only during the tree's first seconds. After those, they wait
-//!   for the tree once another node has caught up with it.
+//! - The app runs during its first scan and its first copy, which may take minutes. So both sides watch the tree before they
+//!   scan it, and responses [push](crate::express) their own files meanwhile.
 //!
 //! The caller decides which paths each node adopts. A new tree is then settled as in [`crate::added`].
 
 use std::fs;
 use std::io;
 use std::path::{Component, Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use basic_os::paths;
-use futures_util::future::join_all;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use crate::added::{Added, OwnFiles, forget_index};
-use crate::hold::Outcome;
+use crate::entry::Key;
+use crate::hold::{Outcome, POLL};
+use crate::touches::{self, Gap};
 use crate::tree::Tree;
-use crate::{Directories, Members, index};
+use crate::{Directories, Member, Members, ProblemKind, index};
 
 /// Stands for `/` in a tree's name, and begins that name.
 const SEPARATOR: char = ':';
@@ -36,7 +37,7 @@ const NAME_BYTES_MAX: usize = 255;
 pub const ADOPTED_MAX: usize = 48;
 /// How long the source waits for the other nodes to open the tree, before page replication gets its databases.
 const PEERS_WAIT: Duration = Duration::from_secs(3);
-/// For this long after an adoption, the responses that may have written to the path wait for its first copy.
+/// For this long after an adoption, responses wait for all serving nodes. Then one that has caught up is enough.
 const FIRST_COPY_WAIT: Duration = Duration::from_secs(10);
 /// For this long, a peer that lacks a new tree is about to open it, and is not reported.
 const REPORT_GRACE: Duration = Duration::from_secs(60);
@@ -67,9 +68,10 @@ pub(crate) struct Adoption {
     /// `None` if an earlier run of the agent has adopted the path.
     pub(crate) source: Option<Source>,
     opened: Instant,
-    /// Responses wait for the tree.
-    is_awaited: AtomicBool,
-    /// A response has seen the first copy complete.
+    /// When the first scan has had its watches. Only the changes after that have caused events.
+    watched: OnceLock<Instant>,
+    is_in_first_scan: AtomicBool,
+    /// Another node has caught up with the tree.
     is_copied: AtomicBool,
 }
 
@@ -158,9 +160,19 @@ impl Adoption {
             path,
             source,
             opened: Instant::now(),
-            is_awaited: AtomicBool::new(source.is_none()),
-            is_copied: AtomicBool::new(false),
+            watched: OnceLock::new(),
+            is_in_first_scan: AtomicBool::new(false),
+            is_copied: AtomicBool::new(source.is_none()),
         }
+    }
+
+    /// Whether the tree is watched, and its first scan still runs.
+    pub(crate) fn is_in_first_scan(&self) -> bool {
+        self.is_in_first_scan.load(SeqCst)
+    }
+
+    pub(crate) fn end_first_scan(&self) {
+        self.is_in_first_scan.store(false, SeqCst);
     }
 
     pub(crate) fn is_recent(&self) -> bool {
@@ -267,28 +279,12 @@ impl Directories {
 
     /// A path that this node has adopted, and that no live node has caught up with yet.
     pub fn uncopied_adoption(&self) -> Option<PathBuf> {
-        self.uncopied_for(Duration::ZERO).pop()
-    }
-
-    /// The paths that the writer has adopted, and whose first copy responses no longer wait for.
-    pub fn unprotected_adoptions(&self) -> Vec<PathBuf> {
-        if !self.0.is_writer.load(Relaxed) {
-            return Vec::new();
-        }
-        self.uncopied_for(FIRST_COPY_WAIT)
-    }
-
-    fn uncopied_for(&self, time: Duration) -> Vec<PathBuf> {
         let members = self.0.members.borrow().clone();
         let trees = self.trees();
         let is_uncopied =
             |tree: &&Arc<Tree>| tree.outcome_while_new(&members) == Some(Outcome::Pending);
-        let adoptions = trees
-            .iter()
-            .filter(is_uncopied)
-            .flat_map(|tree| &tree.adoption);
-        let old = adoptions.filter(|adoption| adoption.opened.elapsed() >= time);
-        old.map(|adoption| adoption.path.path()).collect()
+        let adoption = trees.iter().rfind(is_uncopied)?.adoption.as_ref()?;
+        Some(adoption.path.path())
     }
 
     /// Returns once this node has the files that the live nodes have at the adopted paths.
@@ -315,7 +311,7 @@ impl Directories {
         self.adopt(&path.ok_or_else(unknown)?, Source::Backup)?;
         let tree = self.tree(name).ok_or_else(unknown)?;
         while !tree.is_scanned() {
-            if tree.has_problem(crate::ProblemKind::Unavailable) {
+            if tree.has_problem(ProblemKind::Unavailable) {
                 return Err(io::Error::other("its directory cannot be read or created"));
             }
             tree.pace()?;
@@ -399,42 +395,88 @@ impl Tree {
         (self.adoption.as_ref()).is_some_and(|adoption| adoption.source == Some(Source::ThisNode))
     }
 
+    /// Lets responses push their files during the first scan of a path that was just adopted. Returns false for any other.
+    pub(crate) fn begin_first_scan(&self) -> io::Result<bool> {
+        let is_live = |adoption: &&Adoption| {
+            matches!(adoption.source, Some(Source::ThisNode | Source::Peers))
+        };
+        let Some(adoption) = self.adoption.as_ref().filter(is_live) else {
+            return Ok(false);
+        };
+        // A walk takes longer, but goes on past a directory that it cannot watch, and reports that.
+        (self.watch_below(b"")).or_else(|_| self.walk(b"", |_, _| {}))?;
+        let watched = *adoption.watched.get_or_init(Instant::now);
+        self.watcher.touches().begin_gap(Gap {
+            key: Key::new(),
+            began: watched.checked_sub(touches::RETENTION).unwrap_or(watched),
+            is_new: false,
+            ticket: 0,
+            ended: Some(watched),
+        });
+        adoption.is_in_first_scan.store(true, SeqCst);
+        Ok(true)
+    }
+
     /// Whether this tree is new, and a request that was sent at `sent` may have written a file of its first copy.
     pub(crate) fn awaits_first_copy(&self, sent: Instant) -> bool {
         self.adoption.as_ref().is_some_and(|adoption| {
+            let is_over =
+                adoption.is_copied.load(SeqCst) && adoption.opened.elapsed() >= FIRST_COPY_WAIT;
+            let has_events = |watched: &Instant| *watched < sent;
             self.is_source()
-                && !adoption.is_copied.load(Relaxed)
-                && adoption.opened.elapsed() < FIRST_COPY_WAIT
-                && (sent <= adoption.opened || !self.watcher.is_quiet_since(sent))
+                && !is_over
+                && !(adoption.watched.get().is_some_and(has_events)
+                    && self.watcher.is_quiet_since(sent))
+                && !self.has_problem(ProblemKind::Unavailable)
         })
     }
 
-    /// Waits until the serving nodes have this new tree's files. Returns false if they do not within its first seconds.
-    pub(crate) async fn await_first_copy(&self, members: &watch::Receiver<Members>) -> bool {
-        let Some(adoption) = &self.adoption else {
-            return true;
-        };
-        let mut awaited = members.borrow().clone();
-        awaited.retain(|_, member| member.is_live && member.is_serving && !member.is_lossy);
-        let copying = async {
-            self.addition.settled().await;
-            join_all(awaited.keys().map(|node| self.await_follower(node))).await;
-            adoption.is_copied.store(true, Relaxed);
-        };
-        let deadline = adoption.opened + FIRST_COPY_WAIT;
-        timeout_at(deadline.into(), copying).await.is_ok()
+    /// Waits until the serving nodes have caught up with this new tree. Returns the response's outcome if none will.
+    pub(crate) async fn await_first_copy(
+        &self,
+        members: &watch::Receiver<Members>,
+    ) -> Option<Outcome> {
+        let adoption = self.adoption.as_ref()?;
+        let (began, mut progress) = (Instant::now(), self.progress.subscribe());
+        loop {
+            let members = members.borrow().clone();
+            let (mut serving, mut copies, mut lacking) = (0, 0, 0);
+            {
+                let progress = progress.borrow_and_update();
+                let serves = |member: &Member| member.is_live && member.is_serving;
+                for (node, _) in members.iter().filter(|(_, member)| serves(member)) {
+                    let has_copy = progress.followers.get(node).is_some_and(|it| it.is_awaited);
+                    serving += usize::from(has_copy || !members[node].is_lossy);
+                    copies += usize::from(has_copy);
+                    lacking += usize::from(progress.lacking.contains(node));
+                }
+            }
+            let is_late = adoption.opened.elapsed() >= FIRST_COPY_WAIT;
+            if !self.addition.is_settled() {
+                // Page replication gets the tree's databases only then. Without other nodes, a long scan is not worth that.
+                if serving == 0 && is_late {
+                    return Some(outcome_without_copy(&members));
+                }
+            } else if copies > 0 && (copies == serving || is_late) {
+                adoption.is_copied.store(true, SeqCst);
+                return None;
+            } else if serving == 0 || lacking >= serving && began.elapsed() >= FIRST_COPY_WAIT {
+                return Some(outcome_without_copy(&members));
+            }
+            let _ = timeout(POLL, progress.changed()).await;
+        }
     }
 
-    /// The outcome for a response that must not wait, because no other node has caught up with this new tree yet.
+    /// The outcome for a response that need not wait, while no other node has caught up with this new tree.
     pub(crate) fn outcome_while_new(&self, members: &Members) -> Option<Outcome> {
         let adoption = self.adoption.as_ref()?;
-        if adoption.is_awaited.load(Relaxed) {
+        if adoption.is_copied.load(SeqCst) {
             return None;
         }
         let progress = self.progress.borrow();
         let has_follower = progress.followers.values().any(|peer| peer.is_awaited);
         if has_follower && self.addition.is_settled() {
-            adoption.is_awaited.store(true, Relaxed);
+            adoption.is_copied.store(true, SeqCst);
             return None;
         }
         Some(if members.values().any(|member| member.is_live) {
@@ -442,5 +484,17 @@ impl Tree {
         } else {
             Outcome::Replicated
         })
+    }
+}
+
+/// A starting node does not take over before it has caught up. Any other may.
+fn outcome_without_copy(members: &Members) -> Outcome {
+    let live = || members.values().filter(|member| member.is_live);
+    if members.values().all(|member| member.has_left) {
+        Outcome::Replicated
+    } else if live().next().is_some() && live().all(|member| !member.is_serving) {
+        Outcome::Pending
+    } else {
+        Outcome::Isolated
     }
 }

@@ -103,7 +103,8 @@ async fn respond(own: &Directories, peer: &str, request: Request) -> Outcome {
         Request::Hold { age, is_write } => {
             let now = Instant::now();
             let sent = now.checked_sub(age).unwrap_or(now);
-            own.hold(sent, crate::hold::earliest(sent), is_write).await
+            let times = (sent, crate::hold::earliest(sent));
+            own.hold(times, is_write, (!is_write).then_some(0)).await
         }
         Request::CatchUp(names) => {
             let all = own.trees();

@@ -1,13 +1,13 @@
 //! Lets the response to the first write in a new place wait until that place is replicated.
 //!
 //! A tree hears only of the writes below its root. The caller watches the rest of the host, and [adopts](crate::adopted) the
-//! paths that the app writes to there. A response first waits for that decision, and then for the new tree's first copy.
+//! paths that the app writes to there. A response first waits for that decision, and then for its files in the new tree.
 //! Only the responses to writes do, because a read hardly ever stores the first file of a directory.
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
 use crate::Directories;
 
@@ -26,18 +26,12 @@ impl Directories {
         let _ = self.0.discovery.set(discovery);
     }
 
-    /// Waits until the new paths that a request may have written to `since` that time are adopted and copied. Returns false
-    /// if that takes too long.
+    /// Waits until the new paths that a request may have written to `since` that time are adopted. Returns false if that
+    /// takes too long.
     pub(crate) async fn await_new_paths(&self, since: Instant) -> bool {
-        if let Some(discovery) = self.0.discovery.get()
-            && !discovery.decided(since).await
-        {
-            return false;
+        match self.0.discovery.get() {
+            Some(discovery) => discovery.decided(since).await,
+            None => true,
         }
-        let trees = self.trees();
-        let members = self.0.members.subscribe();
-        let new = trees.iter().filter(|tree| tree.awaits_first_copy(since));
-        let copies = join_all(new.map(|tree| tree.await_first_copy(&members))).await;
-        !copies.contains(&false)
     }
 }

@@ -17,7 +17,9 @@ use crate::install::busy;
 use crate::recent::Recent;
 use crate::report::ProblemKind;
 use crate::root::require_space;
+use crate::scan::Reason;
 use crate::source::HEARTBEAT;
+use crate::touches::LARGE;
 use crate::transfer::{self, Basis, DELTA_MIN, Received};
 use crate::tree::Tree;
 use crate::wire::{Applied, Blocking, Offer, Open, Want};
@@ -46,6 +48,8 @@ struct Session {
     contested: BTreeMap<Key, Entry>,
     /// The files whose tails have not fitted this node's copy, so that they are fetched whole the next time.
     mismatched: Recent<Key, ()>,
+    /// Fetching the content twice is quicker than waiting for another session's offer to end.
+    ignores_claims: bool,
 }
 
 /// How the content of an entry is fetched.
@@ -62,17 +66,7 @@ pub(crate) fn follow(tree: &Tree, peer: &str, feed: u64, link: &mut Blocking) ->
     let mut failed: Option<Instant> = None;
     let mut session = Session::default();
     loop {
-        link.timeout = 3 * HEARTBEAT;
-        let offer: Offer = codec::read(link)?;
-        let open: Vec<Option<Open>> = if link.is_outdated {
-            vec![None; offer.entries.len()]
-        } else {
-            codec::read(link)?
-        };
-        if open.len() != offer.entries.len() {
-            return Err(codec::corrupt());
-        }
-        link.timeout = TRANSFER_TIMEOUT;
+        let (offer, open) = read_offer(link)?;
         tree.pace()?;
         let (applied, is_complete) = apply(tree, peer, link, &offer, &open, &mut session)?;
         let waiting = session.contested.len();
@@ -99,6 +93,40 @@ pub(crate) fn follow(tree: &Tree, peer: &str, feed: u64, link: &mut Blocking) ->
             }
         }
     }
+}
+
+/// Applies one offer outside the feed. No cursor moves.
+pub(crate) fn take_push(tree: &Tree, peer: &str, link: &mut Blocking) -> io::Result<()> {
+    let (offer, open) = read_offer(link)?;
+    if !tree.is_scanned() {
+        // An install would take a path that the first scan has not reached for a change that the app has just made.
+        for (key, _) in &offer.entries {
+            tree.examine(key, Reason::Merge)?;
+        }
+    }
+    let mut session = Session {
+        ignores_claims: offer.bytes() < LARGE,
+        ..Session::default()
+    };
+    let (mut applied, is_complete) = apply(tree, peer, link, &offer, &open, &mut session)?;
+    applied.has_failed |= !is_complete;
+    codec::write(link, &applied)?;
+    io::Write::flush(link)
+}
+
+fn read_offer(link: &mut Blocking) -> io::Result<(Offer, Vec<Option<Open>>)> {
+    link.timeout = 3 * HEARTBEAT;
+    let offer: Offer = codec::read(link)?;
+    let open: Vec<Option<Open>> = if link.is_outdated {
+        vec![None; offer.entries.len()]
+    } else {
+        codec::read(link)?
+    };
+    if open.len() != offer.entries.len() {
+        return Err(codec::corrupt());
+    }
+    link.timeout = TRANSFER_TIMEOUT;
+    Ok((offer, open))
 }
 
 /// Applies an offer. Also returns whether every entry was stored, or must be offered again by its source.
@@ -130,6 +158,7 @@ fn apply(
     };
     let mut needed: Vec<_> = (0..offer.entries.len()).filter(is_needed).collect();
     let keys = needed.iter().map(|number| offer.entries[*number].0.clone());
+    let keys = keys.filter(|_| !session.ignores_claims);
     let _claim = Claim::new(tree, peer, keys.collect(), link)?;
     needed.retain(is_needed);
     let mut tails = BTreeMap::new();

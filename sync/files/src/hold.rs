@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bincode::{Decode, Encode};
@@ -85,6 +84,8 @@ pub(crate) struct Follower {
     pub(crate) is_silent: bool,
     /// Queries do not wait for it until then, because one has timed out.
     pub(crate) skipped_until: Option<Instant>,
+    /// The session is busy with many files, or with large ones.
+    pub(crate) has_backlog: bool,
     /// Upgrade from 0.2.0: the follower runs that release.
     pub(crate) is_outdated: bool,
 }
@@ -116,21 +117,24 @@ impl Tree {
     /// Whether a request that was sent at `sent` has certainly changed nothing.
     pub(crate) fn is_untouched(&self, sent: Instant, is_write: bool) -> bool {
         self.watcher.is_quiet_since(sent)
-            && !(is_write && (self.is_unwatched.load(Relaxed) || !self.is_scanned()))
+            && !(is_write && (self.lacks_watches() || !self.accepts_versions()))
             && !(is_write && self.awaits_first_copy(sent))
     }
 
+    /// The request was certainly not sent before `not_before`. `overtaking` releases the response ahead of a backlog.
     pub(crate) async fn hold(
         self: &Arc<Self>,
-        sent: Instant,
+        (sent, not_before): (Instant, Instant),
         is_write: bool,
         members: &watch::Receiver<Members>,
+        overtaking: impl Future<Output = Outcome>,
     ) -> Outcome {
         if self.is_untouched(earliest(sent), is_write) {
             return Outcome::Replicated;
         }
         let current = members.borrow().clone();
-        if let Some(outcome) = self.outcome_while_new(&current) {
+        let is_new = is_write && self.awaits_first_copy(not_before);
+        if !is_new && let Some(outcome) = self.outcome_while_new(&current) {
             return outcome;
         }
         let started = Instant::now();
@@ -142,10 +146,10 @@ impl Tree {
         };
         let mut is_recorded = true;
         let waiting = async {
-            if is_write
-                && self.is_unwatched.load(Relaxed)
-                && self.is_scanned()
-                && !self.scan_unwatched().await
+            if is_new && let Some(outcome) = self.await_first_copy(members).await {
+                return outcome;
+            }
+            if is_write && self.lacks_watches() && self.is_scanned() && !self.scan_unwatched().await
             {
                 return Outcome::Isolated;
             }
@@ -168,8 +172,13 @@ impl Tree {
             is_recorded &= open.is_empty() && missed.is_empty();
             outcome
         };
-        let outcome = timeout(limit(is_write), waiting).await;
-        if let Some(position) = held.position.filter(|_| held.is_late()) {
+        let (outcome, has_overtaken) = tokio::select! {
+            biased;
+            outcome = timeout(limit(is_write), waiting) => (outcome, false),
+            outcome = overtaking => (Ok(outcome), true),
+        };
+        is_recorded |= has_overtaken;
+        if let Some(position) = held.position.filter(|_| held.is_late() && !has_overtaken) {
             self.stop_awaiting(position);
         }
         if self.adoption.is_some() && self.stop.is_cancelled() {

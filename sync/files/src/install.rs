@@ -110,7 +110,7 @@ impl Tree {
             if (record.as_ref()).is_some_and(|record| !entry.wins_over(&record.entry)) {
                 return Ok(());
             }
-            if !self.is_scanned() {
+            if !self.accepts_versions() {
                 return Err(io::Error::other("the directory is being scanned"));
             }
             let place = self.root.place(key)?;

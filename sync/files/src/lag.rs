@@ -79,7 +79,11 @@ impl Tree {
         self.stop_awaiting_if(position, |_, _| true);
     }
 
-    fn stop_awaiting_if(&self, position: u64, is_meant: impl Fn(&str, &Follower) -> bool) {
+    pub(crate) fn stop_awaiting_if(
+        &self,
+        position: u64,
+        is_meant: impl Fn(&str, &Follower) -> bool,
+    ) {
         self.progress.send_if_modified(|progress| {
             let mut has_changed = false;
             for (node, follower) in &mut progress.followers {

@@ -12,6 +12,7 @@
 //! - `reading`, `open_copies`, `recent`: files that stay open, on their own node and on the others.
 //! - `peers`, `calls`, `wire`, `codec`: connections and messages.
 //! - `hold`, `unclosed`, `catch_up`: the waits of a response, and of a starting node.
+//! - `touches`, `own_changes`, `express`: copy a response's own changes ahead of a backlog.
 //! - `lag`, `storage`: nodes that are too slow to be waited for, and file systems that take no files.
 //! - `root`, `ignore`, `databases`, `owners`, `acl`: safe access to paths, and which of them are left alone.
 //! - `kept`, `versions`, `verify`, `archive`, `continuous`, `chunked`, `report`: the trash, conflicts and the operator's commands.
@@ -31,6 +32,7 @@ mod continuous;
 mod databases;
 mod discovery;
 mod entry;
+mod express;
 mod follower;
 mod hold;
 mod ignore;
@@ -42,6 +44,7 @@ mod lag;
 mod maintenance;
 mod mirror;
 mod open_copies;
+mod own_changes;
 mod owners;
 mod peers;
 mod publish;
@@ -55,6 +58,7 @@ mod source;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod touches;
 mod transfer;
 mod tree;
 mod unclosed;
@@ -66,6 +70,7 @@ mod wire;
 mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
@@ -101,6 +106,7 @@ pub use wipes::RunningJob;
 use adopted::Adoption;
 use calls::Request;
 use peers::{Link, Links};
+use touches::Window;
 use tree::Tree;
 
 /// How long a response waits for a connection to the node that made it.
@@ -378,11 +384,22 @@ impl Directories {
     /// Waits, for a bounded time, until the other nodes have the files that this node's app has closed since `sent`.
     /// A write also waits for what has been written to open files.
     pub async fn hold_here(&self, sent: Instant, is_write: bool) -> Outcome {
-        self.hold(sent, sent, is_write).await
+        (self.hold((sent, sent), is_write, (!is_write).then_some(0))).await
+    }
+
+    /// Like [`Directories::hold_here`] for a write, whose client has sent about `received` bytes. That tells whose upload a
+    /// large file is, so that the other clients need not wait for it.
+    pub async fn hold_sized(&self, sent: Instant, received: u64) -> Outcome {
+        self.hold((sent, sent), true, Some(received)).await
     }
 
     /// The request was certainly not sent before `not_before`. Few requests must wait for an adoption, which takes seconds.
-    async fn hold(&self, sent: Instant, not_before: Instant, is_write: bool) -> Outcome {
+    async fn hold(
+        &self,
+        (sent, not_before): (Instant, Instant),
+        is_write: bool,
+        received: Option<u64>,
+    ) -> Outcome {
         if self.is_untouched(hold::earliest(sent), is_write) {
             return Outcome::Replicated;
         }
@@ -393,7 +410,15 @@ impl Directories {
         };
         let trees = self.trees();
         let members = self.0.members.subscribe();
-        let holds = trees.iter().map(|tree| tree.hold(sent, is_write, &members));
+        let holds = trees.iter().map(|tree| {
+            let window = Window {
+                since: not_before,
+                until: tree.watcher.now(),
+                received,
+            };
+            let overtaking = self.overtake(tree, window);
+            tree.hold((sent, not_before), is_write, &members, overtaking)
+        });
         let outcomes = join_all(holds).await;
         outcomes.into_iter().fold(of_new_paths, Outcome::max)
     }
@@ -436,8 +461,10 @@ impl Directories {
 
     /// Before a graceful stop: hands this node's last changes to the others, and saves the indexes.
     pub async fn flush(&self) {
-        let _ = timeout(LINK_WAIT, self.hold_here(Instant::now(), false)).await;
-        for tree in self.trees().iter() {
+        let (now, trees, members) = (Instant::now(), self.trees(), self.0.members.subscribe());
+        let holds = (trees.iter()).map(|tree| tree.hold((now, now), false, &members, pending()));
+        let _ = timeout(LINK_WAIT, join_all(holds)).await;
+        for tree in trees.iter() {
             let tree = tree.clone();
             // Without a checkpoint, the next start reads the recent files again.
             let _ = timeout(

@@ -36,6 +36,7 @@ pub(crate) async fn run(tree: Arc<Tree>, members: watch::Receiver<Members>) {
             let _ = spawn_blocking(move || {
                 tree.release_displaced();
                 tree.readings.expire();
+                tree.watcher.touches().expire(Instant::now());
                 let _ = tree.check_storage();
                 tree.checkpoint()
             })
@@ -58,7 +59,7 @@ pub(crate) async fn run(tree: Arc<Tree>, members: watch::Receiver<Members>) {
                 tree.expire(ProblemKind::Refilled, time);
             }
             let is_due = surveyed.elapsed() >= SURVEY_INTERVAL;
-            if !tree.is_scanned() || !(is_due || tree.is_unwatched.load(Relaxed)) {
+            if !tree.is_scanned() || !(is_due || tree.lacks_watches()) {
                 continue;
             }
             let (tree, members) = (tree.clone(), members.borrow().clone());

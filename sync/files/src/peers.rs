@@ -46,6 +46,14 @@ impl Directories {
                     codec::send(&mut stream, &self.names()).await?;
                     calls::serve(&self, &peer, stream).await
                 }
+                Hello::Push(name) => {
+                    let tree = self.tree(&name).filter(|tree| tree.accepts_versions());
+                    let (tree, peer) = (tree.ok_or(io::ErrorKind::NotFound)?, peer.clone());
+                    Blocking::run(stream, tree.stop.child_token(), move |link| {
+                        follower::take_push(&tree, &peer, link)
+                    })
+                    .await
+                }
                 Hello::Feed(asked) => {
                     let name = asked.strip_suffix(FEED_SUFFIX).unwrap_or(&asked);
                     let is_outdated = name == asked;
@@ -247,7 +255,7 @@ impl Directories {
         Ok(feed.map(|feed| (stream, feed)))
     }
 
-    async fn open_stream(
+    pub(crate) async fn open_stream(
         &self,
         node: &str,
         address: SocketAddr,

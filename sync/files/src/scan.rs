@@ -75,6 +75,7 @@ impl Tree {
         if self.ignore.covers(key) {
             return Ok(stat);
         }
+        (self.express).note_examined(stat.map_or(0, |stat| stat.size));
         if is_start {
             self.databases.examine_at_start(&self.root, key, stat)?;
         }

@@ -27,7 +27,11 @@ const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Runs until the agent stops.
 pub(crate) fn run(tree: &Tree) {
     while !tree.stop.is_cancelled() {
-        let ended = start(tree).and_then(|()| follow(tree));
+        let started = start(tree);
+        if let Some(adoption) = &tree.adoption {
+            adoption.end_first_scan();
+        }
+        let ended = started.and_then(|()| follow(tree));
         tree.sessions.borrow().cancel();
         if let Err(error) = ended {
             tree.report(ProblemKind::Unavailable, b"", Some(error));
@@ -59,6 +63,7 @@ fn start(tree: &Tree) -> io::Result<()> {
         })
     };
     let is_rolled_back = is_rolled_back(tree)?;
+    let is_first = former.is_none() && tree.begin_first_scan()?;
     if !is_rolled_back {
         let is_new = tree.index().summary.cursors.is_empty();
         scan(if is_new { Reason::Merge } else { Reason::Start })?;
@@ -81,6 +86,10 @@ fn start(tree: &Tree) -> io::Result<()> {
     // The time of these deletions is unknown, so they lose to every concurrent change.
     tree.record_deletions_below(b"", 0)?;
     tree.begin_addition()?;
+    if !is_first {
+        // The directory has lacked its watches.
+        tree.watcher.touches().forget(Instant::now());
+    }
     tree.sessions.send_replace(tree.stop.child_token());
     Ok(())
 }
@@ -138,6 +147,7 @@ fn follow(tree: &Tree) -> io::Result<()> {
         {
             return refill(tree, "all of its files were deleted at once");
         }
+        tree.express.note_round_ended();
         limit = burst.as_ref().map_or(TICK, |burst| burst.time_left(&work));
         match &burst {
             _ if !is_complete => {}

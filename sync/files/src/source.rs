@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use crate::entry::{Content, Entry, Key};
 use crate::hold::{Follower, Progress};
+use crate::touches::LARGE;
 use crate::tree::Tree;
 use crate::wire::{Applied, Blocking, Offer, Open, Want};
 use crate::{codec, transfer};
@@ -92,6 +93,9 @@ fn offer_all(
             |key: &Key| matches!(tree.index().get(key), Ok(Some(record)) if record.is_owed);
         let due = owed.extract_if(.., |key| !is_owed(key)).collect();
         let prepared = next_offer(tree, position, due)?;
+        if !prepared.is_last || prepared.offer.bytes() >= LARGE {
+            update(&|follower| follower.has_backlog = true);
+        }
         let applied = exchange(tree, link, &prepared)?;
         let Prepared { offer, is_last, .. } = prepared;
         position = offer.end;
@@ -111,6 +115,7 @@ fn offer_all(
             if let Some((position, _)) = own_change.filter(|_| !follower.is_awaited) {
                 follower.unawaited_until = position;
             }
+            follower.has_backlog = !is_last;
             if applied.has_failed {
                 follower.failed = Some(Instant::now());
             }
@@ -162,16 +167,46 @@ pub(crate) fn next_offer(
             entries.push((key, record.entry));
         }
     }
+    Ok(prepare(tree, entries, end, end == index.summary.head))
+}
+
+/// Offers the present versions of these paths. The error is `Interrupted` if a file has changed since it was recorded.
+pub(crate) fn push(tree: &Tree, keys: &BTreeSet<Key>, link: &mut Blocking) -> io::Result<()> {
+    link.timeout = RESPONSE_TIMEOUT;
+    let index = tree.index();
+    let mut entries = Vec::new();
+    for key in keys {
+        let record = index.get(key)?.ok_or(io::ErrorKind::Interrupted)?;
+        entries.push((key.clone(), record.entry));
+    }
+    let prepared = prepare(tree, entries, 0, false);
+    drop(index);
+    let applied = exchange(tree, link, &prepared)?;
+    for number in &applied.stale {
+        let (key, _) = (prepared.offer.entries.get(*number)).ok_or_else(codec::corrupt)?;
+        tree.readings.note_volatile(key);
+    }
+    if !applied.stale.is_empty() {
+        Err(io::ErrorKind::Interrupted.into())
+    } else if applied.has_failed {
+        Err(io::Error::other("the node cannot store a file"))
+    } else {
+        Ok(())
+    }
+}
+
+/// The caller holds the index, so that the readings are those of the entries.
+fn prepare(tree: &Tree, mut entries: Vec<(Key, Entry)>, end: u64, is_last: bool) -> Prepared {
     entries.retain(|(key, entry)| !entry.is_provisional() && !tree.ignore.covers(key));
     let contents = || entries.iter().map(|(key, entry)| (key, &entry.content));
     let open = contents().map(|(key, content)| tree.open_state(key, content));
     let snapshots = contents().map(|(key, content)| tree.readings.snapshot(key, content));
-    Ok(Prepared {
+    Prepared {
         open: open.collect(),
         snapshots: snapshots.collect(),
-        is_last: end == index.summary.head,
+        is_last,
         offer: Offer { entries, end },
-    })
+    }
 }
 
 fn exchange(tree: &Tree, link: &mut Blocking, prepared: &Prepared) -> io::Result<Applied> {

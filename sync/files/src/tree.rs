@@ -18,6 +18,7 @@ use crate::adopted::{Adoption, Source};
 use crate::churn::Churn;
 use crate::databases::Databases;
 use crate::entry::{Entry, Key, Stamp, display};
+use crate::express::Express;
 use crate::hold::Progress;
 use crate::ignore::{Ignore, STAGING_PREFIX};
 use crate::index::{Index, Record, Store};
@@ -60,6 +61,7 @@ pub(crate) struct Tree {
     /// `None` for a configured directory.
     pub(crate) adoption: Option<Adoption>,
     pub(crate) unclosed: Unclosed,
+    pub(crate) express: Express,
     /// Locked after `index`.
     pub(crate) readings: Readings,
     /// Locked after `index`.
@@ -159,6 +161,7 @@ impl Tree {
             addition,
             adoption,
             unclosed: Unclosed::default(),
+            express: Express::new(),
             readings: Readings::default(),
             open_copies: OpenCopies::default(),
             displaced: Mutex::default(),
@@ -223,6 +226,16 @@ impl Tree {
 
     pub(crate) fn is_scanned(&self) -> bool {
         !self.sessions.borrow().is_cancelled()
+    }
+
+    /// Whether all changes cause events, and versions can be installed. An adopted path needs no finished scan for that.
+    pub(crate) fn accepts_versions(&self) -> bool {
+        // The first scan admits the sessions before it ends.
+        (self.adoption.as_ref()).is_some_and(Adoption::is_in_first_scan) || self.is_scanned()
+    }
+
+    pub(crate) fn lacks_watches(&self) -> bool {
+        self.is_unwatched.load(Relaxed)
     }
 
     /// Waits until the directory has been scanned, and returns the token that ends a session.

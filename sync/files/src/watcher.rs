@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, MappedMutexGuard, Mutex, MutexGuard};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use tokio::net::unix::pipe;
 use tokio::sync::watch;
@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use crate::databases::{Databases, main_of};
 use crate::entry::{Key, join};
 use crate::ignore::Ignore;
+use crate::touches::{Event, Gap, Touches};
 
 /// How long changes gather while no response waits for them. Most temporary files are gone by then.
 const GATHER: Duration = Duration::from_millis(50);
@@ -113,6 +114,7 @@ struct State {
     /// The watches of displaced files, whose events count for their former paths.
     files: HashMap<i32, Key>,
     unrecorded: HashMap<Key, Unrecorded>,
+    touches: Touches,
     purge: Option<Purge>,
     /// Counts the writes that take no ticket too.
     events: u64,
@@ -230,6 +232,16 @@ impl Watcher {
         // The events may all be irrelevant.
         let _state = self.read();
         is_quiet()
+    }
+
+    /// A time that is after the events of all changes so far.
+    pub(crate) fn now(&self) -> Instant {
+        let _state = self.read();
+        Instant::now()
+    }
+
+    pub(crate) fn touches(&self) -> MappedMutexGuard<'_, Touches> {
+        MutexGuard::map(self.state.lock(), |state| &mut state.touches)
     }
 
     /// Wakes the scanner at once, and returns the ticket that covers every change so far.
@@ -403,6 +415,7 @@ impl Watcher {
     /// causes events there, so one that causes none need not wait until their files are recorded and copied.
     pub(crate) fn record_watched(&self, ticket: u64) {
         let mut state = self.state.lock();
+        state.touches.end_gaps(ticket, Instant::now());
         if (1..=ticket).contains(&state.unwatched_until) {
             (state.unwatched_until, state.last_change) = (0, self.micros(Instant::now()) + 1);
             self.last_change.store(state.last_change, SeqCst);
@@ -464,11 +477,12 @@ impl State {
         if flags.contains(ReadFlags::QUEUE_OVERFLOW) {
             self.open.clear();
             self.unrecorded.clear();
-            return self.record_tree(Key::new());
+            self.record_tree(Key::new());
+            return self.touches.miss_until(self.ticket);
         }
         if let Some(key) = self.files.get(&event.wd()).cloned() {
             if flags.intersects(ReadFlags::MODIFY | ReadFlags::CLOSE_WRITE) {
-                self.record_path(key, flags);
+                self.record_awaited(key, event);
             }
             return;
         }
@@ -498,6 +512,32 @@ impl State {
             return;
         } else if ignore.is_scratch(&key) && self.changes.len() + 1 < PATHS_MAX {
             return self.record_scratch(key, flags);
+        }
+        self.record_awaited(key, event);
+    }
+
+    /// Records a change that responses wait for.
+    fn record_awaited(&mut self, key: Key, event: &inotify::Event<'_>) {
+        let (flags, now) = (event.events(), Instant::now());
+        let kind = if flags.contains(ReadFlags::DELETE) {
+            Event::Removal
+        } else if flags.contains(ReadFlags::MOVED_FROM) {
+            Event::MovedFrom(event.cookie())
+        } else if flags.contains(ReadFlags::MOVED_TO) {
+            Event::MovedTo(event.cookie())
+        } else {
+            Event::Change
+        };
+        let is_directory = flags.contains(ReadFlags::ISDIR);
+        self.touches.note(&key, kind, is_directory, now);
+        if is_directory && flags.intersects(ReadFlags::CREATE | ReadFlags::MOVED_TO) {
+            self.touches.begin_gap(Gap {
+                key: key.clone(),
+                began: now,
+                is_new: true,
+                ticket: self.ticket + 1,
+                ended: None,
+            });
         }
         self.record_path(key, flags);
     }

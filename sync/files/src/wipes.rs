@@ -46,7 +46,7 @@ const QUIET_PERIOD_MAX: Duration = Duration::from_secs(2);
 /// A burst that lasts longer than [`QUIET_PERIOD`] at a lower rate than this per second is ordinary churn.
 const CHURN_RATE: u64 = 200;
 /// The fewest files whose deletion can be a wipe while the agent runs.
-const WIPE_MIN: u64 = 5;
+pub(crate) const WIPE_MIN: u64 = 5;
 /// The most visible files that a wipe leaves untouched.
 const WIPE_LEFT_MAX: u64 = 2;
 /// Beyond this many deleted paths, the whole index is checked.
@@ -56,7 +56,7 @@ const JOB_DELAY: Duration = Duration::from_millis(500);
 /// A job that ended this long ago explains no burst.
 const JOB_RETENTION: Duration = Duration::from_secs(600);
 /// How far the times of files may lag behind the clock, in nanoseconds.
-const TIME_ERROR: i64 = 20_000_000;
+pub(crate) const TIME_ERROR: i64 = 20_000_000;
 
 /// While it exists, a mass deletion may be a job's, and is replicated.
 #[derive(Debug)]

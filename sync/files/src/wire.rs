@@ -3,6 +3,7 @@
 //! A connection starts with [`Hello`]. For a feed, the source responds with the feed's id, or `None` if it lacks the
 //! directory, and the follower with its position. Then they repeat: [`Offer`], an optional [`Open`] for each of its
 //! entries, a list of [`Want`], the offset from which each is wanted, the content of each wanted file, [`Applied`].
+//! A push is one such exchange, on a connection that the source has opened.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -30,6 +31,8 @@ pub(crate) enum Hello {
     Feed(String),
     /// Makes calls. The response lists the names of the directories.
     Calls,
+    /// Makes one offer in the directory of this name, outside its feed.
+    Push(String),
 }
 
 #[derive(Encode, Decode)]
@@ -71,6 +74,13 @@ pub(crate) struct Blocking {
     pub(crate) is_outdated: bool,
     incoming: io::Cursor<Vec<u8>>,
     outgoing: Vec<u8>,
+}
+
+impl Offer {
+    pub(crate) fn bytes(&self) -> u64 {
+        let sizes = self.entries.iter().map(|(_, entry)| entry.content.size());
+        sizes.fold(0, u64::saturating_add)
+    }
 }
 
 impl Blocking {

@@ -7,6 +7,7 @@ from harness.support import parallel, wait
 from mirror.servers import STORAGE, setup
 
 APP = """import http.server, os, pathlib, sqlite3
+kept_open = []
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self, text="well"):
         self.send_response(200)
@@ -22,6 +23,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
             database.execute("create table if not exists notes (text)")
             database.execute("insert into notes values (?)", [text])
             database.close()
+        elif path.suffix == ".jsonl":
+            kept_open.append(path.open("a"))
+            print(text, end="", file=kept_open[-1], flush=True)
         elif path.suffix == ".eml":
             draft = pathlib.Path("/var/tmp", path.name)
             draft.write_text(text)

@@ -29,7 +29,7 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
     scribe.cluster(everything)
     first.write("/etc/systemd/system/worker.service", scribe.WORKER)
     first.sh("""install -d -o shop -m 750 /data/scans /data/tmp-orders /var/www/book/data
-        install -d -o shop /data/invoices /data/later /etc/shop /var/inbox
+        install -d -o shop /data/invoices /data/later /data/orders /etc/shop /var/inbox
         echo old >/data/scans/old.txt; echo deleted >/data/scans/deleted.txt
         chown shop: /srv/shop; systemctl enable --now worker""")
     for host in others:
@@ -58,6 +58,7 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
         "/data/scans/2028/01/new.txt",
         "/data/invoices/2028/1.txt",
         "/var/inbox/1.eml",
+        "/data/orders/open.jsonl",
     ]
     assert all([scribe.store(first, file, "last") for file in files])
     first.sh("echo unsent >/data/later/0.txt; sync /data/later/0.txt")

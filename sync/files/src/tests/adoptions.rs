@@ -132,16 +132,42 @@ async fn the_response_to_the_first_write_in_a_new_place_waits_for_its_copies() {
 }
 
 #[tokio::test]
-async fn a_response_is_pending_after_a_short_wait_for_nodes_that_have_not_adopted_the_path() {
+async fn writes_are_copied_before_their_responses_while_all_nodes_scan_a_new_path() {
+    let cluster = Cluster::start(3).await;
+    for node in 0..3 {
+        for name in ["deleted", "replaced"] {
+            write(&cluster.at(node, "/data/2020").join(name), "old").unwrap();
+        }
+        // A directory's own files are scanned before its subdirectories.
+        backlogs::write_endless(&cluster.at(node, "/data/endless")).await;
+    }
+    let nodes = [0, 1, 2].map(|node| cluster.node(node).clone());
+    nodes[0].set_discovery(Arc::new(FirstWrite(nodes.to_vec())));
+    for path in ["/data/2027/01/first", "/data/2020/replaced"] {
+        let outcome = timeout(TIMEOUT, cluster.store(0, path, "new")).await;
+        assert_eq!(outcome, Ok(Outcome::Replicated));
+        for node in [1, 2] {
+            assert_eq!(cluster.text(node, path).as_deref(), Some("new"));
+        }
+    }
+    let deleted = cluster.at(0, "/data/2020/deleted");
+    let outcome = timeout(TIMEOUT, cluster.request(0, |_| fs::remove_file(deleted))).await;
+    assert_eq!(outcome, Ok(Outcome::Replicated));
+    assert_eq!(cluster.text(2, "/data/2020/deleted"), None);
+    assert!(nodes.iter().all(|node| !node.trees()[1].is_scanned()));
+    assert!(nodes[0].is_untouched(Instant::now(), true));
+}
+
+#[tokio::test]
+async fn a_write_is_not_acknowledged_while_no_serving_node_has_adopted_its_path() {
     let cluster = Cluster::start(2).await;
     write(&cluster.at(0, "/data/1"), "1").unwrap();
     let source = cluster.node(0);
     source.adopt(&adopted("/data"), Source::ThisNode).unwrap();
     source.trees()[1].addition.settled().await;
     assert_eq!(source.uncopied_adoption(), Some("/data".into()));
-    assert_eq!(cluster.store(0, "/data/2", "2").await, Outcome::Pending);
+    assert_eq!(cluster.store(0, "/data/2", "2").await, Outcome::Isolated);
     source.set_writer(true);
-    assert_eq!(source.unprotected_adoptions(), [Path::new("/data")]);
     assert!(!source.is_behind() && !source.lacks_files());
     assert!(source.status()[1].problems.is_empty());
     cluster.adopt("/data").await;

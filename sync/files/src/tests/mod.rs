@@ -3,6 +3,7 @@
 mod acls;
 mod additions;
 mod adoptions;
+mod backlogs;
 mod chunks;
 mod losses;
 mod open_files;

@@ -59,16 +59,21 @@ impl Holds {
     }
 
     /// Holds the bytes of a connection that is passed on unread. They may acknowledge a write, so they wait as its response
-    /// would, for the files and the commits `since` the connection's previous bytes.
+    /// would, for the files and the commits `since` that time. The client has sent `received` bytes since the last response.
     ///
     /// # Errors
     /// Those may be lost.
-    pub async fn hold_unread(&self, since: Instant) -> Result<(), String> {
+    pub async fn hold_unread(&self, since: Instant, received: u64) -> Result<(), String> {
         if self.is_released(since, true) {
             return Ok(());
         }
-        // An idle connection must not carry the memory of these waits.
-        Box::pin(self.hold_files(&self.own, since, true)).await?;
+        if let Some(files) = &self.directories
+            && !files.is_untouched(since, true)
+        {
+            // An idle connection must not carry the memory of these waits.
+            let outcome = Box::pin(files.hold_sized(since, received)).await;
+            Box::pin(self.judge(outcome, &self.own, true)).await?;
+        }
         match self.pages.as_ref().filter(|pages| !pages.is_durable(since)) {
             Some(pages) => Box::pin(pages.hold(self.own.as_str(), since))
                 .await
@@ -92,6 +97,16 @@ impl Holds {
             Some(files) if *served_by == self.own => files.hold_here(sent, is_write).await,
             Some(files) => files.hold_on(served_by.as_str(), sent, is_write).await,
         };
+        self.judge(outcome, served_by, is_write).await
+    }
+
+    /// Fails for a write whose files may be lost. Otherwise returns whether every serving node has them.
+    async fn judge(
+        &self,
+        outcome: Outcome,
+        served_by: &EndpointId,
+        is_write: bool,
+    ) -> Result<bool, String> {
         match outcome {
             Outcome::Isolated if is_write && !self.may_write_alone().await => Err(format!(
                 "{served_by} could not copy the request's files to another node; they may be lost"

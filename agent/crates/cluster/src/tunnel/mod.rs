@@ -9,7 +9,7 @@
 //! - `stream`: reads and writes one stream.
 //! - `marks`: tells the proxy whether a response may be released.
 //! - `batching`: combines a connection's small writes.
-//! - `port_relay`: copies the bytes of one connection to a forwarded port.
+//! - `unanswered`: which writes the responses on a forwarded connection must wait for.
 //! - `multiplex`: one connection to the writer's agent for all clients of the database or of Redis.
 
 mod batching;
@@ -19,3 +19,4 @@ mod marks;
 pub mod port_relay;
 pub mod relay;
 mod stream;
+mod unanswered;

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::stores::hold::Holds;
 use crate::tunnel::relay::read_chunk;
+use crate::tunnel::unanswered::Unanswered;
 
 /// The most bytes that are copied at once.
 pub const CHUNK: usize = 32 << 10;
@@ -45,6 +46,7 @@ struct Progress {
     since: Instant,
     /// From this time on, no further request is passed on.
     deadline: Option<Instant>,
+    unanswered: Unanswered,
 }
 
 /// When a service last began a response for which its client had waited long. An app that is only busy goes on sending those.
@@ -107,6 +109,7 @@ async fn relay(
         turn: Turn::Client,
         since: Instant::now(),
         deadline: None,
+        unanswered: Unanswered::new(std::time::Instant::now()),
     });
     let (from_client, to_client) = split(client);
     let (from_server, to_server) = split(server);
@@ -163,7 +166,10 @@ async fn copy_requests(
             if progress.refuses_request() {
                 return Err(io::ErrorKind::ConnectionAborted.into());
             }
+            let follows_response = progress.turn == Turn::Client;
             progress.enter(Turn::Service);
+            let now = progress.since.into_std();
+            (progress.unanswered).note_request(&buffer, follows_response, now);
         }
         // A service that has stopped reading may have responded already.
         is_writable = is_writable && pass(&mut server, &buffer).await.is_ok();
@@ -178,11 +184,10 @@ async fn copy_responses(
     progress: &Mutex<Progress>,
     serving: Option<Serving<'_>>,
 ) -> io::Result<()> {
-    let mut covered = std::time::Instant::now();
     while let buffer = read_chunk::<CHUNK>(&mut server).await?
         && !buffer.is_empty()
     {
-        {
+        let answered = {
             let mut progress = progress.lock();
             let (turn, asked) = (progress.turn, progress.since);
             progress.enter(Turn::Delivery);
@@ -192,10 +197,12 @@ async fn copy_responses(
             {
                 *serving.slow_responses.0.lock() = Some(progress.since);
             }
-        }
+            let now = progress.since.into_std();
+            progress.unanswered.note_response(buffer.len(), now)
+        };
         if let Some(holds) = serving.and_then(|serving| serving.holds) {
-            let since = std::mem::replace(&mut covered, std::time::Instant::now());
-            holds.hold_unread(since).await.map_err(io::Error::other)?;
+            let held = holds.hold_unread(answered.since, answered.received);
+            held.await.map_err(io::Error::other)?;
         }
         pass(&mut client, &buffer).await?;
         let mut progress = progress.lock();

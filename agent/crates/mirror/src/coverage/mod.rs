@@ -623,7 +623,7 @@ impl Inspector {
             inventory.note_file(file, Evidence::Changed);
         }
         if inventory.adoption.is_some() {
-            // The watcher hears of a write only when the file is closed.
+            // The watcher hears of no write through a memory map, and of none that came before its start.
             let mut open = usage.stores.clone();
             if self.settings.replicates_sqlite_files() {
                 open.append(&mut files.databases);

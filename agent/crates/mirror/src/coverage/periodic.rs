@@ -168,13 +168,6 @@ impl Inspections {
                 lists
                     .at_risk
                     .retain(|subject| subject != findings::ATTRIBUTES);
-                let copying = self
-                    .directories
-                    .iter()
-                    .flat_map(Directories::unprotected_adoptions);
-                lists
-                    .at_risk
-                    .extend(copying.map(|path| path.display().to_string()));
             }
             // The next result tries again.
             if let Err(error) = unreplicated::publish(&records, &cluster, &lists).await {

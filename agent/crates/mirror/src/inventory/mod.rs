@@ -30,6 +30,8 @@ mod protocol;
 pub mod scan;
 #[cfg(test)]
 mod tests;
+#[cfg(target_os = "linux")]
+mod unclosed;
 mod watch;
 #[cfg(target_os = "linux")]
 mod watcher;

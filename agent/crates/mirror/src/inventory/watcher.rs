@@ -24,7 +24,7 @@ use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFl
 use super::barrier::Signals;
 use super::ledger::as_text;
 use super::protocol::{Doubt, HOLD, Report, Scope, Write, send};
-use super::{holdings, links};
+use super::{holdings, links, unclosed};
 use crate::inspect::service::Service;
 use crate::inspect::suggest::{self, Harmless};
 use crate::update;
@@ -42,6 +42,8 @@ const BUDGET: u32 = 128;
 const CONCLUSIVE_COST: u32 = 16;
 /// The files of one directory that are reported in a period.
 const REPORTS_MAX: u32 = 4;
+/// A file that stays open causes only the second event.
+const WRITES: MaskFlags = MaskFlags::FAN_CLOSE_WRITE.union(MaskFlags::FAN_MODIFY);
 const HELD_MAX: usize = 512;
 /// Responses wait for a flush. So it reads the kernel's queue only this often, and looks at this many of the newest files.
 const FLUSH_READS_MAX: usize = 100;
@@ -301,7 +303,7 @@ impl Watcher {
         let mut refused = Vec::new();
         for point in &points {
             let mark = |mask| self.group.mark(flags, mask, AT_FDCWD, Some(point));
-            match mark(MaskFlags::FAN_CLOSE_WRITE) {
+            match mark(WRITES) {
                 // A short program has often exited before its write is read here, so it is identified when it starts.
                 // Linux 4 lacks that event, and then only the file's owner tells.
                 Ok(()) => drop(mark(MaskFlags::FAN_OPEN_EXEC)),
@@ -351,12 +353,20 @@ impl Watcher {
                 self.installed = Some(Instant::now());
             }
         }
-        if !event.mask().contains(MaskFlags::FAN_CLOSE_WRITE) {
+        if !event.mask().intersects(WRITES) {
             return Ok(());
         }
         let Ok(path) = path_of(descriptor) else {
             return Ok(());
         };
+        // A log that is opened for each request must not spend the budget of the data beside it.
+        if names::is_log(&path) {
+            self.mute_file(descriptor, WRITES);
+        }
+        if !event.mask().contains(MaskFlags::FAN_CLOSE_WRITE) {
+            self.mute_file(descriptor, MaskFlags::FAN_MODIFY);
+            return self.handle_unclosed(event.pid(), &path);
+        }
         let writer = self.identify(event.pid());
         self.charge(&path, matches!(writer, Some(Some(_))));
         let is_deployment = matches!(&writer, Some(Some(it)) if it.kind == WriterKind::Deployment);
@@ -373,7 +383,6 @@ impl Watcher {
         };
         let owner = metadata.uid();
         let is_accounts = self.scope.users.contains(&owner);
-        let is_servers = self.scope.server_users.contains(&owner) && !is_accounts;
         let is_installing = self
             .installed
             .is_some_and(|time| time.elapsed() < INSTALLATION_TIME);
@@ -382,9 +391,7 @@ impl Watcher {
             kind: WriterKind::Unknown,
         };
         let writer = match writer {
-            Some(Some(writer)) if writer.kind == WriterKind::LaunchedByAgent && is_servers => {
-                return Ok(());
-            }
+            Some(Some(writer)) if self.is_servers(&writer, owner) => return Ok(()),
             Some(Some(writer)) => writer,
             // A person has run something as the app's account, which may be a release or an import of data.
             Some(None) if is_accounts => return self.report_unclear(Doubt::Accounts),
@@ -397,12 +404,46 @@ impl Watcher {
             }
             _ => return Ok(()),
         };
+        self.hold(file, &metadata, &path, writer)
+    }
+
+    /// Only a running process of the app counts here. The event of the close decides all other cases.
+    fn handle_unclosed(&mut self, pid: i32, path: &Path) -> io::Result<()> {
+        if self.is_covered(path) {
+            self.charge(path, false);
+        } else if let Some(data) = unclosed::data_of(path)
+            && let Some(Some(writer)) = self.identify(pid)
+            && writer.kind != WriterKind::Deployment
+            && !self.is_covered(data)
+            && let Some((file, metadata)) = unclosed::open_unless_output(data, pid)
+            && !self.is_servers(&writer, metadata.uid())
+        {
+            return self.hold(file, &metadata, data, writer);
+        }
+        Ok(())
+    }
+
+    /// Whether a database server or Redis has written the file of this owner.
+    fn is_servers(&self, writer: &Writer, owner: u32) -> bool {
+        writer.kind == WriterKind::LaunchedByAgent
+            && self.scope.server_users.contains(&owner)
+            && !self.scope.users.contains(&owner)
+    }
+
+    fn hold(
+        &mut self,
+        file: File,
+        metadata: &fs::Metadata,
+        path: &Path,
+        writer: Writer,
+    ) -> io::Result<()> {
+        let is_deployment = writer.kind == WriterKind::Deployment;
         let held = Held {
             file,
             writer,
             since: Instant::now(),
-            changed: change_time(&metadata),
-            may_be_data: !is_deployment && self.may_be_data(&path),
+            changed: change_time(metadata),
+            may_be_data: !is_deployment && self.may_be_data(path),
             reported: Vec::new(),
         };
         self.line.has_news |= held.may_be_data;
@@ -423,23 +464,27 @@ impl Watcher {
             Some(_) => true,
             None => self.is_covered(file) || is_by_app && !names::is_disposable_file(file),
         };
-        // A log that is opened for each request must not spend the budget of the data beside it.
-        if names::is_log(file) {
-            self.mute(file, MaskFlags::empty());
-        }
         let spent = self.spent.entry(directory.to_owned()).or_default();
         let had_budget = *spent < BUDGET;
         *spent = spent.saturating_add(if is_conclusive { CONCLUSIVE_COST } else { 1 });
         if had_budget && *spent >= BUDGET {
-            self.mute(directory, MaskFlags::FAN_EVENT_ON_CHILD);
+            self.mute_directory(directory);
         }
     }
 
-    fn mute(&mut self, path: &Path, children: MaskFlags) {
+    /// Has the kernel drop these events of a file for the rest of the period.
+    fn mute_file(&mut self, file: BorrowedFd<'_>, events: MaskFlags) {
+        let flags = MarkFlags::FAN_MARK_ADD
+            | MarkFlags::FAN_MARK_IGNORED_MASK
+            | MarkFlags::FAN_MARK_IGNORED_SURV_MODIFY;
+        self.has_muted |= self.group.mark(flags, events, file, None::<&Path>).is_ok();
+    }
+
+    fn mute_directory(&mut self, path: &Path) {
         let flags = MarkFlags::FAN_MARK_ADD
             | MarkFlags::FAN_MARK_DONT_FOLLOW
             | MarkFlags::FAN_MARK_IGNORE_SURV;
-        let mask = MaskFlags::FAN_CLOSE_WRITE | children;
+        let mask = WRITES | MaskFlags::FAN_EVENT_ON_CHILD;
         // Before Linux 6.0 this fails, and the events only keep coming.
         self.has_muted |= self.group.mark(flags, mask, AT_FDCWD, Some(path)).is_ok();
     }

@@ -1,0 +1,68 @@
+//! Decides whether a write to a file that is still open is evidence of data, such as an append-only store.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, Metadata};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::Path;
+
+use basic_os::host::names;
+use nix::libc::{O_NOFOLLOW, O_PATH};
+
+use crate::inspect::suggest;
+
+/// The file whose data a write to `written` changes. `None` for a log, a cache or a temporary file, and for an embedded
+/// store, which cannot be copied while it is open.
+pub(super) fn data_of(written: &Path) -> Option<&Path> {
+    let database = written.to_str().and_then(|path| path.strip_suffix("-wal"));
+    let file = database.map_or(written, Path::new);
+    let is_data =
+        suggest::of_file(file, &BTreeSet::new()).is_none() && names::embedded_store(file).is_none();
+    is_data.then_some(file)
+}
+
+/// A descriptor that follows the file's renames. `None` if it has gone, and if it takes the process's standard output or
+/// error, which makes it a log under any name.
+pub(super) fn open_unless_output(path: &Path, pid: i32) -> Option<(File, Metadata)> {
+    let mut options = File::options();
+    options.read(true).custom_flags(O_PATH | O_NOFOLLOW);
+    let file = options.open(path).ok()?;
+    let metadata = file.metadata().ok().filter(Metadata::is_file)?;
+    let is_output = [1, 2].iter().any(|number| {
+        fs::metadata(format!("/proc/{pid}/fd/{number}"))
+            .is_ok_and(|output| (output.dev(), output.ino()) == (metadata.dev(), metadata.ino()))
+    });
+    (!is_output).then_some((file, metadata))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn a_write_to_the_log_of_sqlite_counts_for_its_database() {
+        for (written, expected) in [
+            ("/data/orders.jsonl", Some("/data/orders.jsonl")),
+            ("/data/site.db-wal", Some("/data/site.db")),
+            ("/data/site.db-journal", None),
+            ("/data/cache/site.db-wal", None),
+            ("/data/app.log", None),
+            ("/data/index/data.mdb", None),
+        ] {
+            assert_eq!(data_of(written.as_ref()), expected.map(Path::new));
+        }
+    }
+
+    #[test]
+    fn the_output_of_a_process_is_no_data() {
+        let [output, data] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+        let mut command = Command::new("cat");
+        let command = command.stdin(Stdio::piped());
+        let mut child = command.stdout(output.reopen().unwrap()).spawn().unwrap();
+        let pid = child.id().cast_signed();
+        assert!(open_unless_output(output.path(), pid).is_none());
+        assert!(open_unless_output(data.path(), pid).is_some());
+        child.wait().unwrap();
+    }
+}

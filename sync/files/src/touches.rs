@@ -1,0 +1,334 @@
+//! Remembers when each path of a directory has changed, so that a response can tell its own changes from a backlog.
+//!
+//! The times are those at which the events were read, which is never before the change. Nothing here does IO.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use crate::entry::Key;
+
+/// Beyond this many paths, the older half is forgotten.
+const TOUCHES_MAX: usize = 20_000;
+pub(crate) const RETENTION: Duration = Duration::from_secs(600);
+/// A smaller file is copied so quickly that it does not matter whose it is.
+pub(crate) const LARGE: u64 = 1 << 20;
+/// What a request has beyond its file: headers and form fields, and a hundredth for the framing of TLS and HTTP.
+const REQUEST_OVERHEAD: u64 = 32 << 10;
+const FRAMING_DIVISOR: u64 = 100;
+
+/// The time in which a request may have changed files.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Window {
+    pub(crate) since: Instant,
+    pub(crate) until: Instant,
+    /// The bytes that the client has sent. `None` for a write of unknown size.
+    pub(crate) received: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Event {
+    Change,
+    Removal,
+    /// With the number that ties the two halves of a rename together.
+    MovedFrom(u32),
+    MovedTo(u32),
+}
+
+/// The events of one path.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Touch {
+    pub(crate) first: Instant,
+    pub(crate) last: Instant,
+    pub(crate) is_removed: bool,
+    pub(crate) was_directory: bool,
+    /// The file's size, if it is known to be a visitor's upload.
+    upload: Option<u64>,
+}
+
+/// A directory whose contents have had no watch for a while, and so may have changed without events.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Gap {
+    pub(crate) key: Key,
+    pub(crate) began: Instant,
+    /// The directory appeared when the gap began, so all of its contents are changes.
+    pub(crate) is_new: bool,
+    /// The directory has its watches once the scanner has taken this ticket.
+    pub(crate) ticket: u64,
+    pub(crate) ended: Option<Instant>,
+}
+
+#[derive(Default)]
+pub(crate) struct Touches {
+    paths: HashMap<Key, Touch>,
+    /// Oldest first. A gap is removed once its changes are among the paths.
+    gaps: VecDeque<Gap>,
+    /// Changes up to this time may be missing.
+    forgotten: Option<Instant>,
+    /// Changes go on being missed until the scanner has taken this ticket.
+    blind_until: Option<u64>,
+    /// The first half of the last rename, with the first event of that path.
+    moved: Option<(u32, Instant)>,
+}
+
+impl Touches {
+    pub(crate) fn note(&mut self, key: &[u8], event: Event, is_directory: bool, now: Instant) {
+        let first = match (event, self.moved) {
+            // A request's file is still its own under another name.
+            (Event::MovedTo(rename), Some((earlier, first))) if rename == earlier => first,
+            _ => now,
+        };
+        let touch = self.note_span(key, first, now);
+        touch.is_removed = matches!(event, Event::Removal | Event::MovedFrom(_));
+        touch.was_directory |= is_directory;
+        if let Event::MovedFrom(rename) = event {
+            self.moved = Some((rename, touch.first));
+        }
+    }
+
+    /// Notes a change that a listing has found in a gap.
+    pub(crate) fn note_listed(&mut self, key: &[u8], gap: &Gap, changed: Instant) {
+        let last = changed.max(gap.began);
+        if (gap.is_new || changed > gap.began) && self.forgotten < Some(last) {
+            self.note_span(key, gap.began, last);
+        }
+    }
+
+    pub(crate) fn begin_gap(&mut self, gap: Gap) {
+        self.gaps.push_back(gap);
+        if self.gaps.len() > TOUCHES_MAX
+            && let Some(oldest) = self.gaps.pop_front()
+        {
+            match oldest.ended {
+                Some(ended) => self.forget(ended),
+                None => self.miss_until(oldest.ticket),
+            }
+        }
+    }
+
+    /// Notes that the directories that have appeared up to `ticket` have their watches.
+    pub(crate) fn end_gaps(&mut self, ticket: u64, now: Instant) {
+        let open = (self.gaps.iter_mut().rev()).take_while(|gap| gap.ended.is_none());
+        for gap in open.filter(|gap| gap.ticket <= ticket) {
+            gap.ended = Some(now);
+        }
+        if self.blind_until.take_if(|last| *last <= ticket).is_some() {
+            self.forget(now);
+        }
+    }
+
+    /// Notes that events were lost, and that no directory is sure to have its watches before `ticket`.
+    pub(crate) fn miss_until(&mut self, ticket: u64) {
+        self.blind_until = self.blind_until.max(Some(ticket));
+    }
+
+    /// The gaps that may hide a change in this window. `None` if listing them would not reveal all.
+    pub(crate) fn gaps_in(&self, window: Window) -> Option<Vec<Gap>> {
+        let overlaps = |gap: &&Gap| {
+            gap.began <= window.until && gap.ended.is_none_or(|ended| ended >= window.since)
+        };
+        (self.knows(window)).then(|| self.gaps.iter().filter(overlaps).cloned().collect())
+    }
+
+    pub(crate) fn remove_gap(&mut self, listed: &Gap) {
+        if let Some(place) = self
+            .gaps
+            .iter()
+            .rposition(|gap| gap.ticket == listed.ticket)
+        {
+            self.gaps.remove(place);
+        }
+    }
+
+    /// The paths that may have changed in this window, apart from those in gaps. `None` if some may be missing.
+    pub(crate) fn within(&self, window: Window) -> Option<Vec<(Key, Touch)>> {
+        let overlapping = (self.paths.iter())
+            .filter(|(_, touch)| touch.first <= window.until && touch.last >= window.since);
+        let cloned = overlapping.map(|(key, touch)| (key.clone(), *touch));
+        self.knows(window).then(|| cloned.collect())
+    }
+
+    /// Forgets a path that the other nodes have, unless it has changed since it was `seen`.
+    pub(crate) fn remove_copied(&mut self, key: &[u8], seen: Touch) {
+        if self.is_unchanged(key, seen) {
+            self.paths.remove(key);
+        }
+    }
+
+    /// Marks the file that a client has uploaded: the only one of its window that has the size of its request.
+    pub(crate) fn claim_upload<'a>(
+        &mut self,
+        window: Window,
+        files: impl Iterator<Item = (&'a Key, Touch, u64)>,
+    ) {
+        let fits = |size: u64| {
+            let request = size..=size + size / FRAMING_DIVISOR + REQUEST_OVERHEAD;
+            size >= LARGE && window.received.is_some_and(|it| request.contains(&it))
+        };
+        if let [(key, seen, size)] = Vec::from_iter(files.filter(|file| fits(file.2)))[..]
+            && self.is_unchanged(key, seen)
+            && let Some(touch) = self.paths.get_mut(key)
+        {
+            touch.upload = Some(size);
+        }
+    }
+
+    /// Whether the file is the upload of another client, whose own response waits for it.
+    pub(crate) fn is_foreign_upload(&self, key: &[u8], window: Window) -> bool {
+        let size = self.paths.get(key).and_then(|touch| touch.upload);
+        (size.zip(window.received)).is_some_and(|(size, received)| received < size / 2)
+    }
+
+    pub(crate) fn expire(&mut self, now: Instant) {
+        if let Some(time) = now.checked_sub(RETENTION) {
+            self.forget(time);
+        }
+    }
+
+    /// Forgets the changes up to `time`.
+    pub(crate) fn forget(&mut self, time: Instant) {
+        let before = (self.paths.len(), self.gaps.len());
+        self.paths.retain(|_, touch| touch.last > time);
+        (self.gaps).retain(|gap| gap.ended.is_none_or(|ended| ended > time));
+        if before != (self.paths.len(), self.gaps.len()) {
+            self.paths.shrink_to(2 * self.paths.len());
+        }
+        self.forgotten = self.forgotten.max(Some(time));
+    }
+
+    fn knows(&self, window: Window) -> bool {
+        self.blind_until.is_none() && self.forgotten < Some(window.since)
+    }
+
+    fn is_unchanged(&self, key: &[u8], seen: Touch) -> bool {
+        (self.paths.get(key)).is_some_and(|touch| touch.last == seen.last)
+    }
+
+    fn note_span(&mut self, key: &[u8], first: Instant, last: Instant) -> &mut Touch {
+        if self.paths.len() >= TOUCHES_MAX {
+            let mut times = Vec::from_iter(self.paths.values().map(|touch| touch.last));
+            self.forget(*times.select_nth_unstable(TOUCHES_MAX / 2).1);
+        }
+        let touch = self.paths.entry(key.to_vec()).or_insert(Touch {
+            first,
+            last,
+            is_removed: false,
+            was_directory: false,
+            upload: None,
+        });
+        (touch.first, touch.last) = (touch.first.min(first), touch.last.max(last));
+        touch.upload = None;
+        touch
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::LazyLock;
+
+    use super::*;
+
+    fn at(second: u64) -> Instant {
+        static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+        *START + Duration::from_secs(second)
+    }
+
+    fn window(since: u64, until: u64, received: Option<u64>) -> Window {
+        Window {
+            since: at(since),
+            until: at(until),
+            received,
+        }
+    }
+
+    fn names(touches: &Touches, since: u64, until: u64) -> Option<String> {
+        let found = touches.within(window(since, until, None))?.into_iter();
+        let mut names = Vec::from_iter(found.map(|(key, _)| String::from_utf8(key).unwrap()));
+        names.sort();
+        Some(names.join(" "))
+    }
+
+    #[test]
+    fn a_window_has_the_paths_that_changed_in_it_also_under_later_names() {
+        let mut touches = Touches::default();
+        for (key, event, time) in [
+            ("before", Event::Change, 1),
+            ("draft", Event::Change, 3),
+            ("log", Event::Change, 3),
+            ("log", Event::Change, 7),
+            ("after", Event::Change, 7),
+            ("draft", Event::MovedFrom(9), 8),
+            ("final", Event::MovedTo(9), 8),
+            ("imported", Event::MovedTo(10), 8),
+        ] {
+            touches.note(key.as_bytes(), event, false, at(time));
+        }
+        assert_eq!(names(&touches, 2, 4).unwrap(), "draft final log");
+    }
+
+    #[test]
+    fn a_window_with_forgotten_or_lost_events_is_unknown() {
+        let mut touches = Touches::default();
+        for number in 0..=TOUCHES_MAX {
+            touches.note(&number.to_be_bytes(), Event::Change, false, at(1));
+        }
+        assert!(touches.paths.len() < TOUCHES_MAX);
+        assert_eq!(names(&touches, 1, 2), None);
+        assert_eq!(names(&touches, 2, 3).unwrap(), "");
+        touches.miss_until(5);
+        touches.end_gaps(4, at(4));
+        assert_eq!(names(&touches, 9, 9), None);
+        touches.end_gaps(5, at(5));
+        assert_eq!(names(&touches, 5, 9), None);
+        assert_eq!(names(&touches, 6, 9).unwrap(), "");
+    }
+
+    #[test]
+    fn the_contents_of_a_new_directory_count_from_its_arrival() {
+        let mut touches = Touches::default();
+        let gap = Gap {
+            key: b"album".to_vec(),
+            began: at(5),
+            is_new: true,
+            ticket: 1,
+            ended: None,
+        };
+        touches.begin_gap(gap.clone());
+        touches.end_gaps(1, at(8));
+        let gaps = |since, until| touches.gaps_in(window(since, until, None)).unwrap().len();
+        assert_eq!(
+            [gaps(1, 4), gaps(4, 6), gaps(7, 9), gaps(9, 9)],
+            [0, 1, 1, 0]
+        );
+        touches.note_listed(b"album/old", &gap, at(1));
+        touches.note_listed(b"album/written", &gap, at(7));
+        assert_eq!(names(&touches, 4, 6).unwrap(), "album/old album/written");
+        assert_eq!(names(&touches, 6, 9).unwrap(), "album/written");
+    }
+
+    #[test]
+    fn only_the_one_file_that_has_a_requests_size_is_its_upload() {
+        const SIZE: u64 = 60_000_000;
+        let is_skipped = |sizes: &[u64], uploaded, received| {
+            let mut touches = Touches::default();
+            let keys = Vec::from_iter((0..).take(sizes.len()).map(|number| vec![number]));
+            for key in &keys {
+                touches.note(key, Event::Change, false, at(2));
+            }
+            let seen = touches.paths[&keys[0]];
+            let files = keys.iter().zip(sizes).map(|(key, size)| (key, seen, *size));
+            touches.claim_upload(window(1, 3, uploaded), files);
+            let is_skipped = touches.is_foreign_upload(&keys[0], window(1, 3, received));
+            touches.note(&keys[0], Event::Change, false, at(4));
+            assert!(!touches.is_foreign_upload(&keys[0], window(1, 5, received)));
+            is_skipped
+        };
+        let (upload, page) = (Some(SIZE + 200_000), Some(500));
+        assert!(is_skipped(&[SIZE, 2 * SIZE, 10], upload, page));
+        assert!(!is_skipped(&[SIZE], upload, upload));
+        assert!(!is_skipped(&[SIZE], upload, None));
+        assert!(!is_skipped(&[SIZE, SIZE + 1], upload, page));
+        assert!(!is_skipped(&[SIZE], Some(SIZE - 1), page));
+        assert!(!is_skipped(&[SIZE], Some(SIZE + SIZE / 50), page));
+        assert!(!is_skipped(&[SIZE], None, page));
+    }
+}
