@@ -59,8 +59,16 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
         "/data/invoices/2028/1.txt",
         "/var/inbox/1.eml",
         "/data/orders/open.jsonl",
+        "/data/imported/new.txt",
+        "/srv/shop/beside-code.json",
     ]
-    assert all([scribe.store(first, file, "last") for file in files])
+    # Other writes in the same directory, or to the same file, must not hide the app's.
+    first.sh("""install -d -o shop /data/imported; cd /data/imported; seq 300 | split -l 1
+        cd /data/orders; echo old >open.jsonl; : >open.jsonl; chown shop open.jsonl""")
+    for number in range(9):
+        scribe.store(first, f"/srv/shop/compiled{number}.py", "code")
+    assert [file for file in files if not scribe.store(first, file, "last")] == []
+    first.sh("rm /srv/shop/compiled*.py")
     first.sh("echo unsent >/data/later/0.txt; sync /data/later/0.txt")
     first.destroy()
     writer = wait_writer(others, "shop")

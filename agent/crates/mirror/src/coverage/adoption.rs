@@ -66,6 +66,8 @@ impl Adopter {
         self.refresh(inspector);
         if self.mirror.decides_adoptions() {
             self.decide(inspector, settings, configured);
+        } else {
+            inspector.inventory.lock().forget_queued();
         }
         self.known != before
     }

@@ -439,7 +439,9 @@ impl Inspector {
         scope.server_users = servers
             .filter_map(|directory| Some(directory.stat()?.user))
             .collect();
-        self.inventory.lock().covered.describe(&mut scope);
+        let inventory = self.inventory.lock();
+        inventory.covered.describe(&mut scope);
+        scope.adopts = inventory.adoption.is_some();
         scope
     }
 

@@ -272,15 +272,21 @@ impl Worker {
         }
     }
 
-    fn choose_evidence(&self) {
+    fn choose_evidence(&mut self) {
         let is_watched = self.observer.as_ref().is_some_and(Observer::can_watch);
         let adopts = self.adopter.as_ref().is_some_and(Adopter::is_on);
         self.barrier.set_on(adopts);
-        self.inspector.inventory.lock().adoption = adopts.then_some(if is_watched {
+        let adoption = adopts.then_some(if is_watched {
             Adoption::Watched
         } else {
             Adoption::Unwatched
         });
+        let before = std::mem::replace(&mut self.inspector.inventory.lock().adoption, adoption);
+        if before != adoption
+            && let Some(observer) = &mut self.observer
+        {
+            observer.set_scope(self.inspector.scope(&self.configured));
+        }
     }
 
     fn adopt(&mut self, settings: &Config) {

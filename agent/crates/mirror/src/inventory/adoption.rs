@@ -1,10 +1,12 @@
 //! The inventory's part in the adoption of written paths: which files await a decision, and which directories could hold them.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use basic_os::host::files::PathFacts as _;
 use basic_os::host::{listing, names};
 
+use super::ledger::OPEN_MAX;
 use super::{Evidence, Inventory, Obstacle};
 
 /// What the inventory rests on while the cluster adopts written paths.
@@ -26,19 +28,43 @@ pub(crate) enum Verdict {
 }
 
 impl Inventory {
-    /// The written files that are neither replicated nor dismissed, and have no verdict.
-    pub(crate) fn undecided_files(&self) -> Vec<PathBuf> {
+    /// The written files that are neither replicated nor dismissed, and have no verdict. The caller must decide them.
+    pub(crate) fn undecided_files(&mut self) -> Vec<PathBuf> {
+        let queued = std::mem::take(&mut self.written);
         let sightings = self.ledger.sightings().filter(|sighting| {
             let is_written = matches!(sighting.evidence, Evidence::Written { .. });
             is_written || self.adoption == Some(Adoption::Unwatched)
         });
-        let files = sightings.map(|sighting| &sighting.file);
+        let files = sightings.map(|sighting| &sighting.file).chain(&queued);
         let undecided = files.filter(|file| self.is_undecided(file));
-        undecided.cloned().collect()
+        BTreeSet::from_iter(undecided)
+            .into_iter()
+            .cloned()
+            .collect()
+    }
+
+    /// Returns whether the file needs a decision.
+    pub(super) fn queue_decision(&mut self, file: &Path) -> bool {
+        let is_due = self.adoption.is_some() && !names::is_code(file) && self.is_undecided(file);
+        if is_due && self.written.len() < OPEN_MAX {
+            self.written.insert(file.to_owned());
+        }
+        is_due
+    }
+
+    /// Whether the next decision will look at this file.
+    pub(super) fn awaits_decision(&self, file: &Path) -> bool {
+        (self.written.contains(file) || self.ledger.place_around(file).is_some())
+            && self.is_undecided(file)
+    }
+
+    /// Drops the queue on a node that decides nothing. Its files are outdated by the time it is the writer.
+    pub(crate) fn forget_queued(&mut self) {
+        self.written.clear();
     }
 
     /// Whether a written file that no path covers needs a decision.
-    pub(super) fn is_undecided(&self, file: &Path) -> bool {
+    fn is_undecided(&self, file: &Path) -> bool {
         !self.verdicts.contains_key(file)
             && !self.dismissed.iter().any(|above| file.starts_with(above))
             && super::may_exist(file)

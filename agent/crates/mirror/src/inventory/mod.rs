@@ -27,6 +27,8 @@ mod links;
 pub(crate) mod observer;
 mod obstacle;
 mod protocol;
+#[cfg(target_os = "linux")]
+mod sampling;
 pub mod scan;
 #[cfg(test)]
 mod tests;
@@ -98,6 +100,8 @@ pub struct Inventory {
     replicated_code: Vec<(PathBuf, Proof)>,
     /// Set while the cluster adopts the paths that the app writes to.
     pub adoption: Option<Adoption>,
+    /// The data files that have been written since the last decision. The ledger keeps only a few of each place.
+    written: BTreeSet<PathBuf>,
     /// The written files that have not been adopted.
     pub(crate) verdicts: BTreeMap<PathBuf, Verdict>,
 }
@@ -120,6 +124,7 @@ impl Inventory {
             saved,
             replicated_code: Vec::new(),
             adoption: None,
+            written: BTreeSet::new(),
             verdicts: BTreeMap::new(),
         }
     }
@@ -237,8 +242,14 @@ impl Inventory {
         Ok((self.data_dir.join(FILE), self.ledger.to_file()?))
     }
 
-    /// Notes a file that no setting covers, and that nothing explains. Returns whether its place is new.
+    /// Notes a file that no setting covers, and that nothing explains. Returns whether that is news.
     fn note_open(&mut self, file: &Path, evidence: Evidence) -> bool {
+        let is_queued = matches!(evidence, Evidence::Written { .. }) && self.queue_decision(file);
+        self.note_place(file, evidence) || is_queued
+    }
+
+    /// Returns whether the file's place is new.
+    fn note_place(&mut self, file: &Path, evidence: Evidence) -> bool {
         if let Some(place) = self.ledger.place_around(file) {
             self.ledger.note_open(place, file, evidence);
             // The place may be known only for files that are left to the mirror.

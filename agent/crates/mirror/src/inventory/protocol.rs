@@ -31,9 +31,19 @@ pub(crate) struct Scope {
     pub(crate) agent_unit: String,
     /// The accounts of the database server and of Redis, which run in that unit too.
     pub(crate) server_users: BTreeSet<u32>,
+    /// The cluster adopts what the app writes, so no sampling may hide a write that could be data.
+    pub(crate) adopts: bool,
     /// Only a deployment's writes are of interest in these directories, except in `uncovered`.
     pub(crate) covered: Vec<PathBuf>,
     pub(crate) uncovered: Vec<PathBuf>,
+}
+
+impl Scope {
+    #[cfg(target_os = "linux")]
+    pub(super) fn covers(&self, path: &std::path::Path) -> bool {
+        let is_in = |trees: &[PathBuf]| trees.iter().any(|tree| path.starts_with(tree));
+        is_in(&self.covered) && !is_in(&self.uncovered)
+    }
 }
 
 /// What the watcher sends.

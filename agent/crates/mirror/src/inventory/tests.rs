@@ -412,3 +412,17 @@ fn with_adoption_only_a_write_counts_and_only_an_obstacle_is_reported() {
         [disk.top.join("old/scans/a.pdf")]
     );
 }
+
+#[test]
+fn every_written_file_beside_code_gets_a_decision() {
+    let files = Vec::from_iter((0..8).map(|number| format!("site/{number}.json")));
+    let names = files.iter().map(String::as_str).chain(["site/index.php"]);
+    let disk = Disk::with(&Vec::from_iter(names));
+    let mut inventory = disk.inventory("");
+    inventory.adoption = Some(Adoption::Watched);
+    for file in &files {
+        disk.report(&mut inventory, file, false);
+        assert!(inventory.awaits_decision(&disk.top.join(file)), "{file}");
+    }
+    assert_eq!(inventory.undecided_files().len(), files.len());
+}

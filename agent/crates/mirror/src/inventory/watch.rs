@@ -217,7 +217,7 @@ impl Watch {
         let mut inventory = self.inventory.lock();
         if !inventory.note_write(write) {
             return;
-        } else if inventory.ledger.place_around(&file).is_some() && inventory.is_undecided(&file) {
+        } else if inventory.awaits_decision(&file) {
             self.barrier.note_undecided();
         }
         self.changed.notify_one();

@@ -24,6 +24,7 @@ use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFl
 use super::barrier::Signals;
 use super::ledger::as_text;
 use super::protocol::{Doubt, HOLD, Report, Scope, Write, send};
+use super::sampling::{self, Sampling};
 use super::{holdings, links, unclosed};
 use crate::inspect::service::Service;
 use crate::inspect::suggest::{self, Harmless};
@@ -34,18 +35,10 @@ use basic_os::host::process::Process;
 
 /// The counters below begin anew after this time.
 const PERIOD: Duration = Duration::from_secs(10);
-/// Each write takes from its directory's budget. Once that is spent, the kernel drops the directory's events for the rest of
-/// the period. That keeps a busy app or database from paying for the watcher.
-const BUDGET: u32 = 128;
-/// The cost of a write after which the directory has little more to tell. Any other costs 1: the app's own write may still
-/// be to come there, or the files are renamed to many places.
-const CONCLUSIVE_COST: u32 = 16;
-/// The files of one directory that are reported in a period.
-const REPORTS_MAX: u32 = 4;
 /// A file that stays open causes only the second event.
 const WRITES: MaskFlags = MaskFlags::FAN_CLOSE_WRITE.union(MaskFlags::FAN_MODIFY);
 const HELD_MAX: usize = 512;
-/// Responses wait for a flush. So it reads the kernel's queue only this often, and looks at this many of the newest files.
+/// Responses wait for a flush. So it reads the kernel's queue only this often, and looks again at only this many files.
 const FLUSH_READS_MAX: usize = 100;
 const FLUSH_FILES_MAX: usize = 32;
 /// The directory entries that the searches for hard links may read in one period, and how many they may save up.
@@ -66,8 +59,7 @@ struct Watcher {
     writers: HashMap<i32, Option<Writer>>,
     /// The same for those that have started in this period, and in the one before.
     started: [HashMap<i32, Option<Writer>>; 2],
-    /// What the directories have spent of their budgets.
-    spent: HashMap<PathBuf, u32>,
+    sampling: Sampling,
     has_muted: bool,
     /// The widest [`Report::Unclear`] that has been sent in this period.
     doubt: Option<Doubt>,
@@ -75,8 +67,6 @@ struct Watcher {
     mount_points: HashSet<PathBuf>,
     /// When a package manager was last started.
     installed: Option<Instant>,
-    /// By the directory, and by whether the file is a log or the like. Those must not use up the reports of data.
-    report_counts: HashMap<(PathBuf, bool), u32>,
     held: VecDeque<Held>,
     /// The file systems that cannot be watched, as last reported.
     refused: Option<Vec<String>>,
@@ -177,13 +167,12 @@ impl Watcher {
             scope: Scope::default(),
             writers: HashMap::new(),
             started: Default::default(),
-            spent: HashMap::new(),
+            sampling: Sampling::default(),
             has_muted: false,
             doubt: None,
             link_budget: LINK_BUDGET_MAX,
             mount_points: HashSet::new(),
             installed: None,
-            report_counts: HashMap::new(),
             held: VecDeque::new(),
             refused: None,
         }
@@ -244,8 +233,13 @@ impl Watcher {
             }
         }
         let mut all = std::mem::take(&mut self.held);
-        let newest = all.iter_mut().rev().filter(|held| held.may_be_data);
-        for held in newest.take(FLUSH_FILES_MAX) {
+        let newest = all
+            .iter_mut()
+            .rev()
+            .filter(|held| held.may_be_data)
+            .enumerate();
+        let due = newest.filter(|(age, held)| *age < FLUSH_FILES_MAX || held.reported.is_empty());
+        for (_, held) in due {
             let (names, is_linked) = self.names_of(held)?;
             for name in &names {
                 self.report_name(name.clone(), held)?;
@@ -263,7 +257,9 @@ impl Watcher {
     /// A temporary file counts, but one in a cache stays there.
     fn may_be_data(&self, file: &Path) -> bool {
         let suggested = suggest::of_file(file, &BTreeSet::new());
-        !self.is_covered(file) && matches!(suggested, None | Some((_, Harmless::Temporary)))
+        !self.scope.covers(file)
+            && !sampling::is_sqlite_sidecar(file)
+            && matches!(suggested, None | Some((_, Harmless::Temporary)))
     }
 
     /// Waits until the agent's socket, the line or the group is readable, and returns which of them are.
@@ -292,6 +288,7 @@ impl Watcher {
         }
         self.scope = serde_json::from_str(&line)?;
         self.writers.clear();
+        self.unmute_all()?;
         Ok(true)
     }
 
@@ -325,10 +322,13 @@ impl Watcher {
         self.writers.clear();
         self.started.swap(0, 1);
         self.started[0].clear();
-        self.report_counts.clear();
-        self.spent.clear();
         self.doubt = None;
         self.link_budget = (self.link_budget + LINK_BUDGET).min(LINK_BUDGET_MAX);
+        self.unmute_all()
+    }
+
+    fn unmute_all(&mut self) -> io::Result<()> {
+        self.sampling = Sampling::default();
         if std::mem::take(&mut self.has_muted) {
             // This removes the marks of directories and files, and leaves those of file systems.
             let flush = MarkFlags::FAN_MARK_FLUSH;
@@ -359,12 +359,17 @@ impl Watcher {
         let Ok(path) = path_of(descriptor) else {
             return Ok(());
         };
-        // A log that is opened for each request must not spend the budget of the data beside it.
-        if names::is_log(&path) {
+        let is_closed = event.mask().contains(MaskFlags::FAN_CLOSE_WRITE);
+        if sampling::has_nothing_to_tell(&path, &self.scope) {
             self.mute_file(descriptor, WRITES);
-        }
-        if !event.mask().contains(MaskFlags::FAN_CLOSE_WRITE) {
+        } else if is_closed {
+            // The next process to open it may be another. This fails for a file that is not muted.
+            let flags = MarkFlags::FAN_MARK_REMOVE | MarkFlags::FAN_MARK_IGNORED_MASK;
+            let _ = (self.group).mark(flags, MaskFlags::FAN_MODIFY, descriptor, None::<&Path>);
+        } else {
             self.mute_file(descriptor, MaskFlags::FAN_MODIFY);
+        }
+        if !is_closed {
             return self.handle_unclosed(event.pid(), &path);
         }
         let writer = self.identify(event.pid());
@@ -372,7 +377,7 @@ impl Watcher {
         let is_deployment = matches!(&writer, Some(Some(it)) if it.kind == WriterKind::Deployment);
         let is_foreign = matches!(writer, Some(None));
         let is_harmless = || suggest::of_file(&path, &BTreeSet::new()).is_some();
-        if self.is_covered(&path) && !is_deployment
+        if self.scope.covers(&path) && !is_deployment
             || is_foreign && (self.doubt.is_some() || is_harmless())
         {
             return Ok(());
@@ -409,12 +414,12 @@ impl Watcher {
 
     /// Only a running process of the app counts here. The event of the close decides all other cases.
     fn handle_unclosed(&mut self, pid: i32, path: &Path) -> io::Result<()> {
-        if self.is_covered(path) {
+        if self.scope.covers(path) {
             self.charge(path, false);
         } else if let Some(data) = unclosed::data_of(path)
             && let Some(Some(writer)) = self.identify(pid)
             && writer.kind != WriterKind::Deployment
-            && !self.is_covered(data)
+            && !self.scope.covers(data)
             && let Some((file, metadata)) = unclosed::open_unless_output(data, pid)
             && !self.is_servers(&writer, metadata.uid())
         {
@@ -456,18 +461,7 @@ impl Watcher {
     }
 
     fn charge(&mut self, file: &Path, is_by_app: bool) {
-        let Some(directory) = file.parent() else {
-            return;
-        };
-        let is_conclusive = match suggest::of_directory(directory, &BTreeSet::new()) {
-            Some((_, Harmless::Temporary)) => false,
-            Some(_) => true,
-            None => self.is_covered(file) || is_by_app && !names::is_disposable_file(file),
-        };
-        let spent = self.spent.entry(directory.to_owned()).or_default();
-        let had_budget = *spent < BUDGET;
-        *spent = spent.saturating_add(if is_conclusive { CONCLUSIVE_COST } else { 1 });
-        if had_budget && *spent >= BUDGET {
+        if let Some(directory) = self.sampling.charge(file, is_by_app, &self.scope) {
             self.mute_directory(directory);
         }
     }
@@ -511,11 +505,6 @@ impl Watcher {
         })?;
         self.writers.insert(pid, writer.clone());
         Some(writer)
-    }
-
-    fn is_covered(&self, path: &Path) -> bool {
-        let is_in = |trees: &[PathBuf]| trees.iter().any(|tree| path.starts_with(tree));
-        is_in(&self.scope.covered) && !is_in(&self.scope.uncovered)
     }
 
     fn report_unclear(&mut self, doubt: Doubt) -> io::Result<()> {
@@ -568,14 +557,10 @@ impl Watcher {
     fn report_name(&mut self, file: PathBuf, held: &Held) -> io::Result<()> {
         let writer = &held.writer;
         let is_deployment = writer.kind == WriterKind::Deployment;
-        if self.is_covered(&file) != is_deployment || held.reported.contains(&file) {
-            return Ok(());
-        }
-        let directory = file.parent().unwrap_or(&file).to_owned();
-        let key = (directory, names::is_disposable_file(&file));
-        let count = self.report_counts.entry(key).or_default();
-        *count += 1;
-        if *count > REPORTS_MAX {
+        if self.scope.covers(&file) != is_deployment
+            || held.reported.contains(&file)
+            || !self.sampling.admits_report(&file, &self.scope)
+        {
             return Ok(());
         }
         let write = Write {
