@@ -135,7 +135,13 @@ impl Tree {
         let current = members.borrow().clone();
         let is_new = is_write && self.awaits_first_copy(not_before);
         if !is_new && let Some(outcome) = self.outcome_while_new(&current) {
-            return outcome;
+            // The changes just before the request have had their own pushes.
+            let is_untouched = self.is_untouched(not_before, is_write);
+            return if is_untouched {
+                Outcome::Replicated
+            } else {
+                outcome
+            };
         }
         let started = Instant::now();
         let mut held = Held {

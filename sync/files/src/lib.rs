@@ -4,7 +4,7 @@
 //! from a peer enters the node's own feed too, so any node can supply any other. Of concurrent versions the last wins.
 //!
 //! - `entry`, `index`, `journal`: the versions of a path, and their storage.
-//! - `watcher`, `scanner`, `scan`, `writers`, `maintenance`: find this node's changes.
+//! - `watcher`, `scanner`, `differences`, `scan`, `writers`, `maintenance`: find this node's changes.
 //! - `added`: a directory that becomes replicated in a running cluster.
 //! - `adopted`, `discovery`: a path that becomes replicated without a setting or a restart, and the wait for that.
 //! - `wipes`: distinguishes deletions from lost storage.
@@ -30,6 +30,7 @@ mod churn;
 mod codec;
 mod continuous;
 mod databases;
+mod differences;
 mod discovery;
 mod entry;
 mod express;

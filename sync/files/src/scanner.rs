@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
+use crate::differences::Differences;
 use crate::entry::{Content, Key, now};
 use crate::report::ProblemKind;
 use crate::root::Stat;
 use crate::scan::Reason;
 use crate::tree::Tree;
 use crate::watcher::{Change, PROBE_AFTER};
-use crate::wipes::{Burst, count_missing, is_rolled_back};
+use crate::wipes::{Burst, is_rolled_back};
 
 /// How often the directory is checked for a replacement, and open files for a SQLite header.
 const TICK: Duration = Duration::from_secs(1);
@@ -55,27 +56,33 @@ fn start(tree: &Tree) -> io::Result<()> {
     tree.problems.lock().clear();
     tree.watcher.clear();
     tree.remove_staged()?;
-    let scan = |reason| {
-        tree.walk(b"", |key, stat| {
-            if !tree.is_recorded(key, stat) {
-                tree.examine_or_report(key, reason);
-            }
+    let scan = |differences: &Differences, reason| {
+        differences.each_changed(tree, |key| {
+            tree.examine_or_report(key, reason);
         })
     };
-    let is_rolled_back = is_rolled_back(tree)?;
+    let differences = Differences::find(tree)?;
+    let is_rolled_back = is_rolled_back(tree, &differences)?;
     let is_first = former.is_none() && tree.begin_first_scan()?;
     if !is_rolled_back {
         let is_new = tree.index().summary.cursors.is_empty();
-        scan(if is_new { Reason::Merge } else { Reason::Start })?;
+        scan(
+            &differences,
+            if is_new { Reason::Merge } else { Reason::Start },
+        )?;
     }
-    let missing = count_missing(tree, b"")?;
+    let mut missing = 0;
+    differences.each_record(tree, |key, record| {
+        missing += u64::from(record.entry.content.has_data() && tree.is_missing(key, &record));
+        Ok(())
+    })?;
     let lacks_most = missing * 2 > tree.index().summary.files;
     if lacks_most {
         refill(tree, "most of its files are missing")?;
-        scan(Reason::Merge)?;
+        scan(&Differences::default(), Reason::Merge)?;
     } else if is_rolled_back {
         refill(tree, "it was rolled back to an older state")?;
-        scan(Reason::Start)?;
+        scan(&Differences::default(), Reason::Start)?;
     }
     if missing > 0 && (lacks_most || is_rolled_back) {
         // The files may have been deleted on purpose, as when a queue is drained.
@@ -84,7 +91,7 @@ fn start(tree: &Tree) -> io::Result<()> {
     }
     tree.journal.lock().recovered = Default::default();
     // The time of these deletions is unknown, so they lose to every concurrent change.
-    tree.record_deletions_below(b"", 0)?;
+    differences.each_record(tree, |key, _| tree.record_deletion(key, 0))?;
     tree.begin_addition()?;
     if !is_first {
         // The directory has lacked its watches.

@@ -130,11 +130,7 @@ impl Touches {
     }
 
     pub(crate) fn remove_gap(&mut self, listed: &Gap) {
-        if let Some(place) = self
-            .gaps
-            .iter()
-            .rposition(|gap| gap.ticket == listed.ticket)
-        {
+        if let Ok(place) = (self.gaps).binary_search_by_key(&listed.ticket, |gap| gap.ticket) {
             self.gaps.remove(place);
         }
     }

@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tracing::info;
 
+use crate::differences::Differences;
 use crate::entry::{Content, Key, now, parents};
 use crate::hold::START_ERROR;
 use crate::kept::TRASH_FILES_MAX;
@@ -265,10 +266,10 @@ impl Burst {
 }
 
 /// Whether the directory is an older state of what the index describes. It must not have been scanned yet.
-pub(crate) fn is_rolled_back(tree: &Tree) -> io::Result<bool> {
+pub(crate) fn is_rolled_back(tree: &Tree, differences: &Differences) -> io::Result<bool> {
     let (mut is_older, mut missing) = (false, 0);
-    let (mut oldest_missing, mut newest_left) = (i64::MAX, None);
-    tree.each_below(b"", |key, record| {
+    let (mut oldest_missing, mut newest_left) = (i64::MAX, differences.newest_intact);
+    differences.each_record(tree, |key, record| {
         let is_outdated = tree.journal.lock().recovered.contains_key(key);
         let (Ok(stat), false) = (tree.root.stat_of(key), is_outdated) else {
             return Ok(());
@@ -300,7 +301,7 @@ pub(crate) fn is_rolled_back(tree: &Tree) -> io::Result<bool> {
 }
 
 /// The files and links at or below `top` that no longer exist.
-pub(crate) fn count_missing(tree: &Tree, top: &[u8]) -> io::Result<u64> {
+fn count_missing(tree: &Tree, top: &[u8]) -> io::Result<u64> {
     let own = tree.index().get(top)?;
     let mut count = 0;
     let mut visit = |key: &[u8], record: crate::index::Record| {

@@ -156,6 +156,7 @@ async fn writes_are_copied_before_their_responses_while_all_nodes_scan_a_new_pat
     assert_eq!(cluster.text(2, "/data/2020/deleted"), None);
     assert!(nodes.iter().all(|node| !node.trees()[1].is_scanned()));
     assert!(nodes[0].is_untouched(Instant::now(), true));
+    assert_eq!(cluster.upload(0, "a", "a").await, Outcome::Replicated);
 }
 
 #[tokio::test]

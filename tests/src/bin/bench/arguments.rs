@@ -69,6 +69,7 @@ Examples:
   scripts/bench site                       a site on a cluster beside one plain host, and 1,000 users; as root
   scripts/bench passthrough                memory for idle connections that are passed through; as root
   scripts/bench mirror                     the first copy of 200,000 files, beside rsync; as root
+  scripts/bench reboot                     the first page after all hosts reboot with 300,000 files; as root
   BENCH_MINUTES=60 scripts/bench writer    failover after a kill and a cut, and stability; as root
 
 Exit codes: 0 done, 1 failed, 2 wrong usage.";
