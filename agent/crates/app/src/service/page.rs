@@ -169,10 +169,10 @@ impl Service {
         }
         let life = self.state.borrow().life.clone();
         let visits = self.page.visits.borrow().clone();
-        let is_silent = self.page.is_needed.load(Relaxed)
-            && visits
-                .requested
-                .is_some_and(|since| since.elapsed() >= OUTAGE_MIN);
+        let waited = visits.requested.map(|since| since.elapsed());
+        // Visitors get their pages, only late. A web server's own timeouts are slow responses too, so this has a limit.
+        let is_busy = self.is_in_rush() && waited < Some(self.context.busy_timeout());
+        let is_silent = self.page.is_needed.load(Relaxed) && waited >= Some(OUTAGE_MIN) && !is_busy;
         let reason = match (life.phase(), visits.last.map(|(outcome, _)| outcome)) {
             (Phase::Stopped, _) => return None,
             (Phase::Starting, _) if life.is_overdue() && !life.checks.has_responded => {
@@ -200,6 +200,7 @@ impl Service {
                 );
             }
             (_, Some(Outcome::Served)) => return None,
+            _ if is_busy && life.trouble() == Some(Symptom::Silent) => return None,
             (Phase::Failing, _)
                 if matches!(life.trouble(), Some(Symptom::Down | Symptom::Silent)) =>
             {
