@@ -36,6 +36,7 @@ use basic_agent_config::{Config, Loaded, PeerSecret};
 use basic_agent_observe::events::{Events, StopReason};
 use basic_agent_release::deploy::Deployments;
 use basic_agent_release::files::Files;
+use basic_agent_site::ports::Forwarder;
 use basic_balancer::RunningProxy;
 use basic_directories::Directories;
 use basic_membership::{AnnouncedState, Cluster};
@@ -184,8 +185,9 @@ pub async fn run(loaded: Loaded, secret: PeerSecret) -> Result<(), RunError> {
         }
         sleep(stop_max).await;
     };
+    let is_urgent = is_shutdown || change.is_some() || outcome.is_err();
     tokio::select! {
-        () = agent.stop(guard, change.is_some()) => {}
+        () = agent.stop(guard, change.is_some(), is_urgent) => {}
         () = stuck => warn!("the agent cannot stop in order after this failure; stopping immediately"),
         name = interrupted => warn!(signal = name, "second signal received; stopping immediately"),
     }
@@ -240,6 +242,7 @@ struct Agent {
     roles: writer::Roles,
     files: Files,
     events: Events,
+    forwarder: Arc<Forwarder>,
     proxy: RunningProxy,
     requests_cut: Arc<AtomicBool>,
     tasks: Tasks,
@@ -332,13 +335,20 @@ impl Agent {
 
     /// Stops in order. Nothing that was acknowledged is lost, at whatever point it is
     /// cut off; every wait has an end.
-    async fn stop(mut self, guard: Option<ShutdownGuard>, starts_again: bool) {
+    async fn stop(mut self, guard: Option<ShutdownGuard>, starts_again: bool, is_urgent: bool) {
         // The process of a promoted standby site goes on too.
         if !starts_again && !self.reloaded.borrow().node.is_standby_site() {
             systemd::notify("STOPPING=1");
         }
-        self.files.stop();
         let config = self.reloaded.borrow().clone();
+        // This takes from the time for the requests, so that the service's stop timeout still suffices.
+        let mut limit = config.shutdown_timeout();
+        if !is_urgent {
+            let began = Instant::now();
+            let _ = timeout(limit / 2, self.forwarder.finish_transfers()).await;
+            limit = limit.saturating_sub(began.elapsed());
+        }
+        self.files.stop();
         let can_hand_over = || {
             self.roles
                 .primary
@@ -375,7 +385,6 @@ impl Agent {
             databases.announce_stop()
         );
         self.draining.send_replace(true);
-        let limit = config.shutdown_timeout();
         let drain_began = Instant::now();
         let (drained, relayed) = tokio::join!(
             self.proxy.shutdown(limit),

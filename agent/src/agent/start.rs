@@ -196,6 +196,7 @@ impl Agent {
             roles: traffic.roles,
             files,
             events: core.events,
+            forwarder: traffic.forwarder,
             proxy,
             requests_cut,
             tasks,

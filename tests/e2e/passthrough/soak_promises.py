@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import time
 from collections import Counter
 from contextlib import ExitStack, closing, suppress
 from functools import partial
@@ -183,6 +184,30 @@ def test_a_silent_stream_and_a_paused_download_survive(site_behind):
         events = Request(f"/events/{SILENT_SECONDS}")
         assert "last" in site.visitors.send(second, events, 2 * SILENT_SECONDS).text
         assert len(paused.read()) == DOWNLOAD_SIZE
+
+
+def test_a_download_outlasts_a_restart_and_holds_up_no_visitor(site_behind):
+    site = site_behind(SIMPLE_NGINX, 2)
+    for host in site.hosts:
+        host.sh(f"truncate --size {DOWNLOAD_SIZE} /srv/shop/files/large")
+    site.form_cluster()
+    first, second = site.hosts
+    for entry, restarted in (first, first), (first, second):
+        agent = restarted.sh("systemctl show -P MainPID basic-agent")
+        with closing(site.visitors.open(entry, Request())) as download:
+            download.request("GET", "/files/large")
+            response = download.getresponse()
+            length = len(response.read(2 * MIB))
+            restarted.sh("systemctl restart --no-block basic-agent")
+            # At this rate it takes twice as long as a drain may.
+            while piece := response.read(MIB):
+                length += len(piece)
+                time.sleep(0.2)
+                if length < DOWNLOAD_SIZE / 2:
+                    assert site.visitors.send(restarted, Request(), timeout=3).status == 200
+        assert length == DOWNLOAD_SIZE
+        wait(restarted.sh, f"test $(systemctl show -P MainPID basic-agent) != {agent.strip()}")
+        wait_settled(site.hosts)
 
 
 def test_connections_are_balanced_if_the_app_runs_on_all_nodes(site_behind):

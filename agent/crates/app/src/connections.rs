@@ -113,6 +113,7 @@ mod tests {
     use std::time::Duration;
 
     use basic_agent_cluster::tunnel::port_relay::{BUSY_MAX, QUIET, run};
+    use basic_agent_cluster::tunnel::transfers::Transfers;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
     use tokio::time::{Instant, sleep};
 
@@ -132,7 +133,14 @@ mod tests {
                 open.closing().await;
                 grace
             };
-            run(&mut near, &mut far, pin!(closing), None).await
+            run(
+                &mut near,
+                &mut far,
+                pin!(closing),
+                None,
+                &Transfers::default(),
+            )
+            .await
         });
         (client, service)
     }

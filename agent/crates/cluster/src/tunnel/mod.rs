@@ -9,6 +9,7 @@
 //! - `stream`: reads and writes one stream.
 //! - `marks`: tells the proxy whether a response may be released.
 //! - `batching`: combines a connection's small writes.
+//! - [`transfers`]: the downloads and uploads on those connections, for which a stop waits.
 //! - `unanswered`: which writes the responses on a forwarded connection must wait for.
 //! - `multiplex`: one connection to the writer's agent for all clients of the database or of Redis.
 
@@ -19,4 +20,5 @@ mod marks;
 pub mod port_relay;
 pub mod relay;
 mod stream;
+pub mod transfers;
 mod unanswered;

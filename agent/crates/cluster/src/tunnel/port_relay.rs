@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::stores::hold::Holds;
 use crate::tunnel::relay::read_chunk;
+use crate::tunnel::transfers::{Direction, Run, Transfers};
 use crate::tunnel::unanswered::Unanswered;
 
 /// The most bytes that are copied at once.
@@ -47,6 +48,7 @@ struct Progress {
     /// From this time on, no further request is passed on.
     deadline: Option<Instant>,
     unanswered: Unanswered,
+    run: Run,
 }
 
 /// When a service last began a response for which its client had waited long. An app that is only busy goes on sending those.
@@ -95,8 +97,9 @@ pub fn run<'a>(
     server: &'a mut dyn Stream,
     closing: Pin<&'a mut (dyn Future<Output = Duration> + Send + 'a)>,
     serving: Option<Serving<'a>>,
+    transfers: &'a Transfers,
 ) -> BoxFuture<'a, io::Result<()>> {
-    Box::pin(relay(client, server, closing, serving))
+    Box::pin(relay(client, server, closing, serving, transfers))
 }
 
 async fn relay(
@@ -104,18 +107,26 @@ async fn relay(
     server: impl AsyncRead + AsyncWrite,
     closing: impl Future<Output = Duration>,
     serving: Option<Serving<'_>>,
+    transfers: &Transfers,
 ) -> io::Result<()> {
     let progress = Mutex::new(Progress {
         turn: Turn::Client,
         since: Instant::now(),
         deadline: None,
         unanswered: Unanswered::new(std::time::Instant::now()),
+        run: Run::new(Direction::ToService, Instant::now()),
     });
     let (from_client, to_client) = split(client);
     let (from_server, to_server) = split(server);
     let copying = async {
-        let mut requests = pin!(copy_requests(from_client, to_server, &progress));
-        let mut responses = pin!(copy_responses(from_server, to_client, &progress, serving));
+        let mut requests = pin!(copy_requests(from_client, to_server, &progress, transfers));
+        let mut responses = pin!(copy_responses(
+            from_server,
+            to_client,
+            &progress,
+            serving,
+            transfers
+        ));
         tokio::select! {
             outcome = &mut requests => {
                 outcome?;
@@ -156,6 +167,7 @@ async fn copy_requests(
     mut client: impl AsyncRead + Unpin,
     mut server: impl AsyncWrite + Unpin,
     progress: &Mutex<Progress>,
+    transfers: &Transfers,
 ) -> io::Result<()> {
     let mut is_writable = true;
     while let buffer = read_chunk::<CHUNK>(&mut client).await?
@@ -168,8 +180,11 @@ async fn copy_requests(
             }
             let follows_response = progress.turn == Turn::Client;
             progress.enter(Turn::Service);
-            let now = progress.since.into_std();
-            (progress.unanswered).note_request(&buffer, follows_response, now);
+            let now = progress.since;
+            if (progress.unanswered).note_request(&buffer, follows_response, now.into_std()) {
+                progress.run = Run::new(Direction::ToService, now);
+            }
+            (progress.run).note(Direction::ToService, buffer.len(), transfers, now);
         }
         // A service that has stopped reading may have responded already.
         is_writable = is_writable && pass(&mut server, &buffer).await.is_ok();
@@ -183,6 +198,7 @@ async fn copy_responses(
     mut client: impl AsyncWrite + Unpin,
     progress: &Mutex<Progress>,
     serving: Option<Serving<'_>>,
+    transfers: &Transfers,
 ) -> io::Result<()> {
     while let buffer = read_chunk::<CHUNK>(&mut server).await?
         && !buffer.is_empty()
@@ -197,8 +213,9 @@ async fn copy_responses(
             {
                 *serving.slow_responses.0.lock() = Some(progress.since);
             }
-            let now = progress.since.into_std();
-            progress.unanswered.note_response(buffer.len(), now)
+            let now = progress.since;
+            (progress.run).note(Direction::ToClient, buffer.len(), transfers, now);
+            (progress.unanswered).note_response(buffer.len(), now.into_std())
         };
         if let Some(holds) = serving.and_then(|serving| serving.holds) {
             let held = holds.hold_unread(answered.since, answered.received);

@@ -24,12 +24,20 @@ impl Unanswered {
         }
     }
 
-    /// Call this before the bytes are passed on. `follows_response` means that the service has spoken last.
-    pub(crate) fn note_request(&mut self, bytes: &[u8], follows_response: bool, now: Instant) {
-        if follows_response && begins_http1_request(bytes) {
+    /// Call this before the bytes are passed on. `follows_response` means that the service has spoken last. Returns
+    /// whether they are known to begin a request.
+    pub(crate) fn note_request(
+        &mut self,
+        bytes: &[u8],
+        follows_response: bool,
+        now: Instant,
+    ) -> bool {
+        let is_new = follows_response && begins_http1_request(bytes);
+        if is_new {
             *self = Self::new(now);
         }
         self.received += bytes.len() as u64;
+        is_new
     }
 
     /// Returns what these bytes of the service must wait for.

@@ -41,6 +41,7 @@ use basic_agent_cluster::stores::hold::Holds;
 use basic_agent_cluster::tunnel::client::PortTunnels;
 use basic_agent_cluster::tunnel::port_relay::{self, BUSY_MAX};
 use basic_agent_cluster::tunnel::relay::PORT_CONNECTIONS_MAX;
+use basic_agent_cluster::tunnel::transfers::Transfers;
 use basic_agent_cluster::writer::Writer;
 use basic_agent_config::PublicConfig;
 use basic_agent_config::{Config, ForwardedPort, StoreSettings};
@@ -76,7 +77,7 @@ const BIND_INTERVAL: Duration = Duration::from_secs(1);
 const BIND_GRACE: Duration = Duration::from_secs(10);
 /// How long systemd may take to close its copy of a socket.
 const RELEASE_MAX: Duration = Duration::from_secs(2);
-/// How long the connections may last once the agent stops. New visitors wait meanwhile, so a long download is cut.
+/// How long the connections may last once the drain has begun. New visitors wait meanwhile.
 const STOP_MAX: Duration = Duration::from_secs(6);
 
 /// What the forwarding works with.
@@ -117,6 +118,7 @@ pub struct Forwarder {
     stores: BTreeMap<String, StoreSettings>,
     /// The stores that this node does not reach, each with the cause and since when.
     silent_stores: Mutex<BTreeMap<String, (String, Instant)>>,
+    transfers: Transfers,
     is_stopping: watch::Sender<bool>,
 }
 
@@ -166,6 +168,7 @@ impl Forwarder {
             closed: Mutex::default(),
             stores: settings.stores.clone(),
             silent_stores: Mutex::default(),
+            transfers: Transfers::default(),
             is_stopping: watch::Sender::new(false),
         });
         let asked = Arc::downgrade(&this);
@@ -221,6 +224,11 @@ impl Forwarder {
     /// The open connections of this node's clients.
     pub fn connections(&self) -> usize {
         CONNECTIONS_MAX as usize - self.permits.available_permits()
+    }
+
+    /// Before a stop: returns once the downloads and uploads that are moving now have ended. All clients are served meanwhile.
+    pub async fn finish_transfers(&self) {
+        self.transfers.ended().await;
     }
 
     /// Returns once `stopping` is true and the connections have ended.
@@ -330,7 +338,7 @@ impl Forwarder {
         };
         let closing = pin!(closing);
         tokio::select! {
-            outcome = port_relay::run(client, &mut server, closing, Some(self.serving())) => outcome,
+            outcome = port_relay::run(client, &mut server, closing, Some(self.serving()), &self.transfers) => outcome,
             () = cut => Err(io::ErrorKind::ConnectionAborted.into()),
         }
     }
@@ -511,7 +519,14 @@ impl Forwarder {
         let outcome = match Box::pin(self.await_route(from, to)).await {
             Route::Here(local) => self.relay_here(&mut stream, local, port, closing).await,
             Route::Peer(mut server) => {
-                port_relay::run(&mut stream, &mut server, pin!(closing), None).await
+                port_relay::run(
+                    &mut stream,
+                    &mut server,
+                    pin!(closing),
+                    None,
+                    &self.transfers,
+                )
+                .await
             }
             // It ends after a response, so that the client's next request can reach a new writer.
             Route::WithoutApp(mut server) => {
@@ -520,6 +535,7 @@ impl Forwarder {
                     &mut server,
                     pin!(std::future::ready(BUSY_MAX)),
                     Some(self.serving()),
+                    &self.transfers,
                 )
                 .await
             }

@@ -167,7 +167,14 @@ impl Forwarder {
         let (_, store, _) = found.ok_or_else(|| refusal("no setting names that port"))?;
         let relaying = async {
             let mut server = Box::pin(self.connect_to_store(store, address)).await?;
-            port_relay::run(client, &mut server, pin!(std::future::pending()), None).await
+            port_relay::run(
+                client,
+                &mut server,
+                pin!(std::future::pending()),
+                None,
+                &self.transfers,
+            )
+            .await
         };
         // A host that has lost its power closes no connection, so its clients would wait for TCP's timeout.
         let mut members = self.parts.cluster.watch();
