@@ -85,6 +85,12 @@ def route(method: str, path: list[str], body: bytes) -> tuple[int, str]:
         case "GET" | "HEAD", [""] | ["read", _]:
             execute("SELECT MAX(id) FROM orders")
             return 200, CATALOGUE
+        case "GET", ["render", milliseconds]:
+            execute("SELECT MAX(id) FROM orders")
+            end = time.thread_time() + int(milliseconds) / 1000
+            while time.thread_time() < end and (FLAGS / "pages-are-costly").exists():
+                crc32(bytes(1 << 20))
+            return 200, CATALOGUE
         case "GET", ["release"]:
             return 200, RELEASE
         case "GET", ["secret"]:

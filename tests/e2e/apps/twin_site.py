@@ -58,11 +58,14 @@ def install(machine: Machine, engine: str) -> None:
     """Leaves the site running as one plain server."""
     for path, text in (FILES | {ENVIRONMENT_FILE: environment(engine, "first")}).items():
         machine.write(path, text)
-    # nginx derives two headers from the time of a static file.
+    # nginx derives two headers from the time of a static file. Its default limits would refuse a
+    # part of an overload's crowd.
     machine.sh(f"""useradd --system shop
         install -d -o shop /var/lib/shop {UPLOADS}
         touch -d 2020-01-01 /srv/shop{STATIC_FILE}
         rm -f /etc/nginx/sites-enabled/default
+        sed -i '1i worker_rlimit_nofile 8192;' /etc/nginx/nginx.conf
+        sed -i 's/worker_connections .*/worker_connections 4096;/' /etc/nginx/nginx.conf
         {CREATE_DATABASE[engine]}
         echo 'CREATE TABLE orders (id INT PRIMARY KEY)' | {SQL_CLIENTS[engine]}
         systemctl daemon-reload

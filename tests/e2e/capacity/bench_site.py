@@ -9,7 +9,7 @@ At the end, 1,000 users stay connected and pause between their pages. No request
 
   -k php                     chooses among php and django
   BENCH_ROUNDS               the measurements of which the median counts; default 3
-  BENCH_PAGES                only the pages whose names contain this text, without the users
+  BENCH_PAGES                only the pages whose names contain this text; `users` is only the users
 """
 
 import os
@@ -100,12 +100,13 @@ def compare(site: Site, plain: Machine, title: str, path: str) -> None:
 
 def serve_users(site: Site, hosts: dict[str, Machine], pause: int, directory: Path) -> None:
     script = directory / "pause.lua"
-    script.write_text(f"function delay() return math.random(0, {2000 * pause}) end\n")
+    script.write_text(f"""function delay() return math.random(0, {2000 * pause}) end
+        function done(_, latency) print(" 95% " .. latency:percentile(95) .. "us") end""")
     options = f"-c{USERS}", "-d20s", "--timeout=20s", "--latency", f"--script={script}"
     for name, host in hosts.items():
         said = wrk(site, host, site.app.pages["3 queries"], *options)
         print(f"{USERS} users, {name}: {requests_in(said)} requests, none failed, ", end="")
-        print(f"p99 {percentile(said, 99):.0f} ms")
+        print(f"p95 {percentile(said, 95):.1f} ms, p99 {percentile(said, 99):.1f} ms")
 
 
 @pytest.mark.parametrize("app", APPS)
@@ -118,7 +119,7 @@ def test_site(boot, directory, app):
     for title, path in site.app.pages.items():
         if os.environ.get("BENCH_PAGES", "") in title:
             compare(site, plain, title, path)
-    if "BENCH_PAGES" not in os.environ:
+    if os.environ.get("BENCH_PAGES", "users") == "users":
         roles = {"plain host": plain, "writer": hosts[0], "standby": hosts[1]}
         serve_users(site, roles, PAUSES[app], directory)
     assert report(hosts[0], "database writer")["writer"] == hosts[0].name

@@ -6,6 +6,9 @@ from pathlib import Path
 
 from harness.support import run, wait
 
+# The kernel's default period for a limit, in microseconds.
+PERIOD = 100_000
+
 
 class CpuShare:
     """`unified` is the machine's cgroup of version 2, which it enters in any case."""
@@ -23,6 +26,14 @@ class CpuShare:
             (self.legacy / "cpu.shares").write_text(str(1024 * weight))
         else:
             (self._unified / "cpu.weight").write_text(str(100 * weight))
+
+    def set_limit(self, cores: float | None) -> None:
+        """`None` lifts the limit."""
+        quota = cores and round(cores * PERIOD)
+        if self.legacy:
+            (self.legacy / "cpu.cfs_quota_us").write_text(str(quota or -1))
+        else:
+            (self._unified / "cpu.max").write_text(f"{quota or 'max'} {PERIOD}")
 
     def close(self) -> None:
         if self.legacy:

@@ -1,4 +1,7 @@
-"""Two faults that a plain server's visitors would not notice. See also soak_half_failures.py."""
+"""Two faults that a plain server's visitors would not notice, and two rounds of overload.
+
+See also soak_half_failures.py.
+"""
 
 from pathlib import Path
 
@@ -7,9 +10,11 @@ from harness.together.stack import TOLERANT
 from harness.twin.rounds import Rounds
 from harness.twin.sites import twin_sites
 
+PLANS = ("health-fails", "standbys-full-import", "load-1x-burst", "load-2x-power-loss")
 
-def test_a_failing_health_check_and_full_standbys_cause_no_outage(directory: Path) -> None:
+
+def test_half_failures_and_overload_cause_no_outage(directory: Path) -> None:
     with twin_sites(directory, "postgres", "writer", TOLERANT) as sites:
         rounds = Rounds(sites, Report(), directory / "failed")
-        violations = {plan: rounds.play(plan) for plan in ("health-fails", "standbys-full-import")}
+        violations = {plan: rounds.play(plan) for plan in PLANS}
     assert not any(violations.values()), violations

@@ -11,6 +11,7 @@ What happens to it:
 - `catalogue`: the named faults with their limits, and seeded pairs of them.
 - `scene`: the hosts by role, as a fault gets them.
 - `app_faults`, `host_faults`, `disk_faults`, `network_faults`: each lasts for a `with` block.
+- `overload`: hosts with a fraction of a core under a crowd, in the same form.
 - `operations`: an operator's commands and their undo, in the same form.
 - `rounds`: injects faults, heals them, and waits for full redundancy.
 

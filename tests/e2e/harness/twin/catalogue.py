@@ -5,12 +5,13 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Flag, auto
+from functools import partial
 
 from harness.twin import app_faults as app
 from harness.twin import disk_faults as disk
 from harness.twin import host_faults as host
 from harness.twin import network_faults as network
-from harness.twin import operations
+from harness.twin import operations, overload
 from harness.twin.record import ALLOWANCE, Limits
 from harness.twin.scene import Injection, Scene
 
@@ -65,6 +66,17 @@ def _planned(
     return Fault(operation, Uses.EVERYTHING, limits, seconds=2)
 
 
+def _overloads(factor: float) -> dict[str, Fault]:
+    busy = partial(overload.overloaded, factor=factor)
+    failing = partial(overload.overloaded_writer_fails, factor=factor)
+    stays, moves = (Limits(changes, is_overloaded=True) for changes in (0, 1))
+    return {
+        # It outlasts `busy_timeout`.
+        f"load-{factor}x": Fault(busy, Uses.EVERYTHING, stays, 40),
+        f"load-{factor}x-power-loss": Fault(failing, Uses.EVERYTHING, moves, 2),
+    }
+
+
 FAULTS = {
     # It outlasts the interval of the writer's checks of the database.
     "none": Fault(host.undisturbed, Uses.EVERYTHING, STAYS, 32),
@@ -107,6 +119,15 @@ FAULTS = {
         host.only_standbys_return, Uses.WRITER_HOST, _recovers(60), 60
     ),
     "writer-power-loss": Fault(host.writer_off, Uses.WRITER_HOST, _recovers(15), 16),
+    **_overloads(0.5),
+    **_overloads(1),
+    **_overloads(2),
+    **_overloads(5),
+    "load-1x-burst": Fault(
+        partial(overload.overloaded_with_burst, factor=1),
+        Uses.EVERYTHING,
+        Limits(writer_changes=0, is_overloaded=True),
+    ),
     "configure-in-place": _planned(operations.settings_in_place, pauses=0, writer_changes=0),
     "configure-wrong-health": _planned(operations.wrong_health_url, pauses=0, writer_changes=0),
     "configure-restart": _planned(operations.settings_with_restart, pauses=4, writer_changes=4),

@@ -88,6 +88,8 @@ class Limits:
     allowance: float = ALLOWANCE
     # During an operator's command, requests may wait, but none may fail.
     is_planned: bool = False
+    # Both sites may be too slow for any visitor, so the round judges the service by its crowd.
+    is_overloaded: bool = False
 
 
 @dataclass

@@ -25,6 +25,7 @@ class Scene:
         # What happens to the writer's host happens to the twin too.
         self.writers = [self.writer, self.twin]
         self.everyone = [*self.hosts, self.twin]
+        self.samples = record.samples
         self._record = record
 
     @contextmanager

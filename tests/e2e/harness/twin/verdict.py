@@ -31,8 +31,9 @@ AGENT_HEADERS = ("basic-", "x-request-id")
 def violations(record: Record, limits: Limits) -> list[str]:
     if not record.visits or not record.samples:
         return ["the round has no visits, or no agent has responded"]
-    found = [*_responses(record), *_service(record, limits.allowance)]
-    found += [*_exemptions(record), *_outages(record)]
+    found = [*_responses(record)]
+    if not limits.is_overloaded:
+        found += [*_service(record, limits.allowance), *_exemptions(record), *_outages(record)]
     if limits.is_planned:
         found += _failures(record)
     if record.lost:
