@@ -21,14 +21,14 @@ pub(super) fn data_of(written: &Path) -> Option<&Path> {
 }
 
 /// A descriptor that follows the file's renames. `None` if it has gone, and if it takes the process's standard output or
-/// error, which makes it a log under any name.
-pub(super) fn open_unless_output(path: &Path, pid: i32) -> Option<(File, Metadata)> {
+/// error, which makes it a log under any name. `descriptors` is the process's directory `fd` in /proc.
+pub(super) fn open_unless_output(path: &Path, descriptors: &Path) -> Option<(File, Metadata)> {
     let mut options = File::options();
     options.read(true).custom_flags(O_PATH | O_NOFOLLOW);
     let file = options.open(path).ok()?;
     let metadata = file.metadata().ok().filter(Metadata::is_file)?;
-    let is_output = [1, 2].iter().any(|number| {
-        fs::metadata(format!("/proc/{pid}/fd/{number}"))
+    let is_output = ["1", "2"].iter().any(|number| {
+        fs::metadata(descriptors.join(number))
             .is_ok_and(|output| (output.dev(), output.ino()) == (metadata.dev(), metadata.ino()))
     });
     (!is_output).then_some((file, metadata))
@@ -36,8 +36,6 @@ pub(super) fn open_unless_output(path: &Path, pid: i32) -> Option<(File, Metadat
 
 #[cfg(test)]
 mod tests {
-    use std::process::{Command, Stdio};
-
     use super::*;
 
     #[test]
@@ -57,12 +55,9 @@ mod tests {
     #[test]
     fn the_output_of_a_process_is_no_data() {
         let [output, data] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
-        let mut command = Command::new("cat");
-        let command = command.stdin(Stdio::piped());
-        let mut child = command.stdout(output.reopen().unwrap()).spawn().unwrap();
-        let pid = child.id().cast_signed();
-        assert!(open_unless_output(output.path(), pid).is_none());
-        assert!(open_unless_output(data.path(), pid).is_some());
-        child.wait().unwrap();
+        let descriptors = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(&output, descriptors.path().join("1")).unwrap();
+        assert!(open_unless_output(output.path(), descriptors.path()).is_none());
+        assert!(open_unless_output(data.path(), descriptors.path()).is_some());
     }
 }

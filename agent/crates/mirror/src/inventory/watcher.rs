@@ -420,7 +420,8 @@ impl Watcher {
             && let Some(Some(writer)) = self.identify(pid)
             && writer.kind != WriterKind::Deployment
             && !self.scope.covers(data)
-            && let Some((file, metadata)) = unclosed::open_unless_output(data, pid)
+            && let descriptors = PathBuf::from(format!("/proc/{pid}/fd"))
+            && let Some((file, metadata)) = unclosed::open_unless_output(data, &descriptors)
             && !self.is_servers(&writer, metadata.uid())
         {
             return self.hold(file, &metadata, data, writer);
