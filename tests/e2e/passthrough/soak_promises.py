@@ -115,7 +115,8 @@ def assert_version(site, version):
 
 def test_releases_and_standbys_are_judged_by_their_pages(site_behind):
     site = site_behind(NGINX, 3)
-    site.form_cluster()
+    # The mirror would report the change of this file before any page could show it.
+    site.form_cluster(f"{PASSTHROUGH} --set app.dismiss=/etc/shop/secret")
     first = site.first
     with site.visiting("deployment"):
         first.sh("basic-agent deploy v2")

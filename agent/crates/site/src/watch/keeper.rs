@@ -151,10 +151,10 @@ impl Keeper {
     async fn start(&self) -> Result<(), String> {
         let unit = &self.server.unit;
         warn!(unit, "starting the web server, which does not listen");
-        // This also waits for a restart that is in progress.
-        // A server that runs without its socket needs a restart. That costs nothing where no visitor is served.
-        let restarts =
-            self.failure.lock().is_some() && self.conditions.has(ConditionKind::AppWaiting);
+        // A server that runs without its socket needs a restart, as after a reload that could not bind it. That costs
+        // nothing where no visitor is served, and this node may be the writer by the next attempt.
+        // A start also waits for a restart that is in progress.
+        let restarts = self.conditions.has(ConditionKind::AppWaiting);
         if !self
             .systemctl(&[if restarts { "restart" } else { "start" }])
             .await
