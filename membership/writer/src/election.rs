@@ -17,8 +17,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this long, the successor ends a handover that the writer has not.
 const DRAIN_OVERDUE: Duration = Duration::from_secs(35);
 /// Hosts that store the same data fill up and are freed together, and a full server that has stopped cannot start
-/// again. So a full writer hands over only to a node that has looked better for this long.
-const FULL_DELAY: Duration = Duration::from_millis(3500);
+/// again. Hosts that start together also become fit together. So a full or a starting writer hands over only to a node
+/// that has looked better for this long.
+const HESITATION: Duration = Duration::from_millis(3500);
 /// How long a submitted change waits for a vote.
 const SUBMISSION_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -43,8 +44,8 @@ pub struct Election<P> {
     source: Option<String>,
     is_needed: bool,
     deadline: Option<Instant>,
-    /// Since when this node has had no space for data or files, while another could replace it.
-    full_since: Option<Instant>,
+    /// Since when another node could have replaced this one, for a reason that calls for [`HESITATION`].
+    worse_since: Option<Instant>,
 }
 
 enum Role<P> {
@@ -89,7 +90,7 @@ impl<P> Default for Election<P> {
             source: None,
             is_needed: false,
             deadline: None,
-            full_since: None,
+            worse_since: None,
         }
     }
 }
@@ -115,14 +116,15 @@ impl<P: Position> Election<P> {
             reports,
             own,
         };
-        let is_fuller = (own.is_full || own.is_unwritable) && inputs.replacement().is_some();
-        self.full_since = is_fuller.then(|| self.full_since.unwrap_or(now));
+        let may_recover = own.is_full || own.is_unwritable || own.is_starting;
+        let is_worse = may_recover && inputs.replacement().is_some();
+        self.worse_since = is_worse.then(|| self.worse_since.unwrap_or(now));
         self.waiting_for = inputs.missing();
         self.assume_role(&inputs);
         self.proposal = self.act(&inputs);
         self.source = inputs.source().map(|node| node.name.clone());
         self.is_needed = inputs.is_needed();
-        if self.is_at_rest(record) && !self.has_just_filled(now) {
+        if self.is_at_rest(record) && !self.hesitates(now) {
             self.deadline = None;
         }
         self.check_invariants(&inputs);
@@ -293,9 +295,9 @@ impl<P: Position> Election<P> {
         }
     }
 
-    fn has_just_filled(&self, now: Instant) -> bool {
-        self.full_since
-            .is_some_and(|since| now < since + FULL_DELAY)
+    fn hesitates(&self, now: Instant) -> bool {
+        self.worse_since
+            .is_some_and(|since| now < since + HESITATION)
     }
 
     fn is_at_rest(&self, record: &Record) -> bool {
@@ -360,7 +362,7 @@ impl<P: Position> Election<P> {
         // Data of a group that has lost against this one may be of a later term.
         let is_outranked =
             (inputs.reports.values()).any(|report| report.data_term > record.version.term);
-        let hesitates = self.has_just_filled(now) && !inputs.own.leaving;
+        let hesitates = self.hesitates(now) && !inputs.own.leaving;
         match &mut self.role {
             Role::Follower { .. } if inputs.is_writer() => Some(take_over(&record.writer)),
             Role::Follower {

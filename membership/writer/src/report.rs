@@ -60,6 +60,8 @@ pub struct Report<P> {
     pub has_backlog: bool,
     /// As the writer, the node has data that a successor would lack, so it calls every handover off.
     pub keeps_role: bool,
+    /// The node's agent has not caught up since its start. Only the node's own report says so.
+    pub is_starting: bool,
     /// The node is stopping.
     pub leaving: bool,
     /// The node has a new copy, and has not yet streamed from the writer. While nothing is written its position is the

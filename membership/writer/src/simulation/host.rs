@@ -28,6 +28,8 @@ pub struct Host<M: Model> {
     pub stale_removals: BTreeSet<usize>,
     pub is_frozen: bool,
     pub is_drained: bool,
+    /// The agent is still catching up with the others, and is not preferred meanwhile.
+    pub is_starting: bool,
     /// The agent does not notice when its disk hangs.
     pub(super) misses_hung_disk: bool,
     /// When the jobs' processes are killed, unless the agent renews their lease.
@@ -120,6 +122,7 @@ impl<M: Model> Host<M> {
             stale_removals: BTreeSet::new(),
             is_frozen: false,
             is_drained: false,
+            is_starting: false,
             misses_hung_disk: false,
             jobs_until: now,
         }

@@ -526,6 +526,23 @@ fn a_symptom_that_all_nodes_share_does_not_move_the_writer() {
 }
 
 #[test]
+fn a_starting_writer_hands_over_only_if_it_stays_behind_the_others() {
+    World::check_scenario(3, |world, variant| {
+        let stays_behind = variant % 2 == 1;
+        for at in world.all() {
+            world.hosts[at].is_starting = true;
+        }
+        world.run(seconds(5));
+        for at in [2, 1, 0] {
+            world.hosts[at].is_starting = at == 0 && stays_behind;
+            world.run(seconds(1));
+        }
+        world.run(seconds(10));
+        assert_eq!(world.writer() != 0, stays_behind);
+    });
+}
+
+#[test]
 fn disks_that_fill_up_together_do_not_move_the_writer() {
     World::check_scenario(3, |world, _| {
         let term = world.record().unwrap().version.term;

@@ -163,7 +163,8 @@ impl Model for Running {
         let record = agent.quorum.record.as_ref();
         let mut report = Report {
             id: agent.quorum.id(),
-            preferred: !host.is_drained && !host.disk.is_full,
+            preferred: !host.is_drained && !host.disk.is_full && !host.is_starting,
+            is_starting: host.is_starting,
             is_full: host.disk.is_full,
             leaving: agent.is_leaving(),
             needs_lease: world.needs_lease && world.harm != Some(Harm::ReplacesPausedWriter),

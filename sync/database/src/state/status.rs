@@ -73,6 +73,9 @@ pub(crate) struct Status {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostReport {
+    /// See [`Report::is_starting`].
+    #[serde(skip)]
+    pub is_starting: bool,
     /// See [`Report::is_second_choice`].
     pub is_second_choice: bool,
     /// The node is not preferred as a successor, but is as the writer, because no other would do better.

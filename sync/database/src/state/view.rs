@@ -638,6 +638,7 @@ impl View {
         let mut own = self.own.report();
         own.keeps_role = self.local.keeps_role;
         own.is_copying = self.local.is_copying;
+        own.is_starting = self.host.is_starting;
         own.needs_lease = self.config.serves_only_on_writer;
         own.busy = self.local.service != Service::Closed;
         own.confirmation = match self.local.current() {

@@ -315,6 +315,7 @@ fn inform(
         duty == Duty::Database && has(&conditions.of(member), ConditionKind::PacketLoss)
     });
     let host = HostReport {
+        is_starting: has(&own, ConditionKind::Starting),
         is_second_choice: verdict.rank == Rank::SecondChoice,
         is_out_of_rotation: candidacy(&own, Duty::Rows).rank < Rank::Fit,
         is_impaired: duty == Duty::Database && own.iter().any(NodeCondition::impairs_requests),
