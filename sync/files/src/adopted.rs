@@ -437,10 +437,13 @@ impl Tree {
         members: &watch::Receiver<Members>,
     ) -> Option<Outcome> {
         let adoption = self.adoption.as_ref()?;
-        let (began, mut progress) = (Instant::now(), self.progress.subscribe());
+        let began = Instant::now();
+        let mut progress = self.progress.subscribe();
         loop {
             let members = members.borrow().clone();
-            let (mut serving, mut copies, mut lacking) = (0, 0, 0);
+            let mut serving = 0;
+            let mut copies = 0;
+            let mut lacking = 0;
             {
                 let progress = progress.borrow_and_update();
                 let serves = |member: &Member| member.is_live && member.is_serving;

@@ -52,6 +52,9 @@ impl Directories {
 
     /// For a new writer: fetches what only other nodes have, unless that stalls.
     pub async fn take_over(&self) {
+        if let Some(discovery) = self.0.discovery.get() {
+            discovery.started().await;
+        }
         let all = self.trees();
         let trees = || all.iter();
         while (self.trees().iter()).any(|tree| tree.behind_since.lock().is_some()) {

@@ -28,7 +28,9 @@ impl Differences {
         if tree.index().summary.files == 0 {
             return Ok(Self::default());
         }
-        let (mut paths, mut intact, mut newest_intact) = (BTreeMap::new(), Vec::new(), None);
+        let mut paths = BTreeMap::new();
+        let mut intact = Vec::new();
+        let mut newest_intact = None;
         let mut note = |key: &[u8], is_found| {
             if paths.len() < DIFFERENCES_MAX {
                 paths.entry(key.to_vec()).or_insert(is_found);

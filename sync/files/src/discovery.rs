@@ -3,21 +3,39 @@
 //! A tree hears only of the writes below its root. The caller watches the rest of the host, and [adopts](crate::adopted) the
 //! paths that the app writes to there. A response first waits for that decision, and then for its files in the new tree.
 //! Only the responses to writes do, because a read hardly ever stores the first file of a directory.
+//!
+//! The caller also knows which process has caused an event, and so can tell an operator's import from the app's files.
 
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 
 use crate::Directories;
+use crate::entry::Key;
+use crate::hold::FILE_POLL;
+use crate::touches::{ARRIVAL_TIME, Event};
+use crate::tree::Tree;
+
+/// How long a new tree may take to get its watches.
+const OPENING_WAIT: Duration = Duration::from_secs(60);
 
 /// Finds the app's writes outside all replicated paths, and adopts their paths.
 pub trait Discovery: Send + Sync {
     /// Whether each path that the app has written to `since` that time is adopted by now, or will not be. Does not wait.
     fn is_decided(&self, since: Instant) -> bool;
 
-    /// Waits for that, for a bounded time. Returns false if it has given up.
+    /// Waits for that, for a bounded time. Returns false if it has given up, or may have missed a write.
     fn decided(&self, since: Instant) -> BoxFuture<'_, bool>;
+
+    /// Waits, for a bounded time, until it has begun to hear of writes.
+    fn started(&self) -> BoxFuture<'_, ()>;
+
+    /// Whether it is certain that only people's commands have added, renamed or removed paths in a replicated directory
+    /// `since` that time. Waits for a bounded time.
+    fn is_left_alone<'a>(&'a self, directory: &'a Path, since: Instant) -> BoxFuture<'a, bool>;
 }
 
 impl Directories {
@@ -27,11 +45,67 @@ impl Directories {
     }
 
     /// Waits until the new paths that a request may have written to `since` that time are adopted. Returns false if that
-    /// takes too long.
+    /// is not certain.
     pub(crate) async fn await_new_paths(&self, since: Instant) -> bool {
         match self.0.discovery.get() {
             Some(discovery) => discovery.decided(since).await,
             None => true,
         }
+    }
+
+    /// Whether all changes of a tree `since` that time are an operator's import or purge, for which no response waits.
+    pub(crate) async fn has_only_changes_by_hand(&self, tree: &Tree, since: Instant) -> bool {
+        let Some(discovery) = self.0.discovery.get() else {
+            return false;
+        };
+        let adopted = tree.adoption.as_ref().map(|adoption| adoption.path.path());
+        let directory = adopted.as_ref().unwrap_or(&tree.root.path);
+        let earlier = since.checked_sub(ARRIVAL_TIME).unwrap_or(since);
+        let is_watched = tree.is_scanned() && !tree.lacks_watches();
+        is_watched
+            && tree.watcher.has_no_edit(since)
+            && discovery.is_left_alone(directory, earlier).await
+    }
+
+    /// Reports the files that the app has removed before their paths were adopted. No listing shows those, so the other
+    /// nodes would keep their copies until the first copy has ended. Blocks.
+    ///
+    /// # Errors
+    /// A deletion cannot be recorded.
+    pub fn note_removed(&self, files: &[PathBuf]) -> io::Result<()> {
+        let began = Instant::now();
+        for (tree, key) in files.iter().filter_map(|file| self.find_adopted(file)) {
+            while !tree.accepts_versions() {
+                if began.elapsed() > OPENING_WAIT {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+                std::thread::sleep(FILE_POLL);
+            }
+            // A file that has returned has its own event.
+            if tree.record_missing(&key)? {
+                (tree.watcher.touches()).note(&key, Event::Removal, false, Instant::now());
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports a directory that the app has moved before its path was adopted. Its files look old, so the waiting responses
+    /// must not overtake the first copy.
+    pub fn note_moved_in(&self, directory: &Path) {
+        if let Some((tree, _)) = self.find_adopted(directory) {
+            tree.watcher.touches().forget(Instant::now());
+        }
+    }
+
+    fn find_adopted(&self, path: &Path) -> Option<(Arc<Tree>, Key)> {
+        self.trees().iter().find_map(|tree| {
+            let adopted = &tree.adoption.as_ref()?.path;
+            let key = path
+                .strip_prefix(adopted.root())
+                .ok()?
+                .as_os_str()
+                .as_encoded_bytes();
+            (path.starts_with(adopted.path())).then(|| (tree.clone(), key.to_vec()))
+        })
     }
 }

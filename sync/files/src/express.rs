@@ -78,6 +78,9 @@ impl Directories {
         while !tree.has_backlog(window) {
             sleep(POLL).await;
         }
+        if self.has_only_changes_by_hand(tree, window.since).await {
+            return Outcome::Replicated;
+        }
         let mut backoff = Backoff::new(FILE_POLL, RETRY_MAX);
         loop {
             match self.attempt(tree, window).await {
@@ -183,7 +186,9 @@ impl Directories {
             let pushing = async {
                 let hello = Hello::Push(tree.name.clone());
                 let stream = self.open_stream(node, member.address, &hello).await?;
-                let (stop, tree, keys) = (tree.stop.child_token(), tree.clone(), keys.clone());
+                let stop = tree.stop.child_token();
+                let tree = tree.clone();
+                let keys = keys.clone();
                 Blocking::run(stream, stop, move |link| source::push(&tree, &keys, link)).await
             };
             match pushing.await {

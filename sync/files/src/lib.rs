@@ -407,7 +407,7 @@ impl Directories {
         let of_new_paths = if !is_write || self.await_new_paths(not_before).await {
             Outcome::Replicated
         } else {
-            Outcome::Pending
+            Outcome::Isolated
         };
         let trees = self.trees();
         let members = self.0.members.subscribe();
@@ -462,7 +462,9 @@ impl Directories {
 
     /// Before a graceful stop: hands this node's last changes to the others, and saves the indexes.
     pub async fn flush(&self) {
-        let (now, trees, members) = (Instant::now(), self.trees(), self.0.members.subscribe());
+        let now = Instant::now();
+        let trees = self.trees();
+        let members = self.0.members.subscribe();
         let holds = (trees.iter()).map(|tree| tree.hold((now, now), false, &members, pending()));
         let _ = timeout(LINK_WAIT, join_all(holds)).await;
         for tree in trees.iter() {

@@ -95,7 +95,9 @@ impl Tree {
         let mut keys = BTreeSet::new();
         for OwnChange { key, stat, .. } in changes {
             if stat.is_none() {
-                self.record_own_deletion(key)?;
+                if !self.record_missing(key)? {
+                    return Err(Setback::Changing);
+                }
             } else {
                 for parent in parents(key) {
                     if keys.insert(parent.to_vec()) {
@@ -197,16 +199,17 @@ impl Tree {
         }
     }
 
-    fn record_own_deletion(&self, key: &[u8]) -> Result<(), Setback> {
+    /// Records the deletion of a path, also of one that this node has never recorded. Returns false if the path exists.
+    pub(crate) fn record_missing(&self, key: &[u8]) -> io::Result<bool> {
         self.record_deletion(key, now())?;
         let mut index = self.index();
         match index.get(key)? {
-            Some(record) if record.entry.content == Content::Deleted => Ok(()),
+            Some(record) if record.entry.content == Content::Deleted => Ok(true),
             None if self.is_source() && self.root.stat_of(key)?.is_none() => {
                 let entry = Entry::default().succeeding(None, self.stamp(now()));
-                Ok(self.publish(&mut index, key, entry, None)?)
+                self.publish(&mut index, key, entry, None).map(|()| true)
             }
-            _ => Err(Setback::Changing),
+            _ => Ok(false),
         }
     }
 }

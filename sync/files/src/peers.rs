@@ -48,7 +48,8 @@ impl Directories {
                 }
                 Hello::Push(name) => {
                     let tree = self.tree(&name).filter(|tree| tree.accepts_versions());
-                    let (tree, peer) = (tree.ok_or(io::ErrorKind::NotFound)?, peer.clone());
+                    let tree = tree.ok_or(io::ErrorKind::NotFound)?;
+                    let peer = peer.clone();
                     Blocking::run(stream, tree.stop.child_token(), move |link| {
                         follower::take_push(&tree, &peer, link)
                     })

@@ -15,6 +15,8 @@ pub(crate) const LARGE: u64 = 1 << 20;
 /// What a request has beyond its file: headers and form fields, and a hundredth for the framing of TLS and HTTP.
 const REQUEST_OVERHEAD: u64 = 32 << 10;
 const FRAMING_DIVISOR: u64 = 100;
+/// The changes to a file within this time of its creation are a part of its arrival.
+pub(crate) const ARRIVAL_TIME: Duration = Duration::from_secs(1);
 
 /// The time in which a request may have changed files.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +29,7 @@ pub(crate) struct Window {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Event {
+    Creation,
     Change,
     Removal,
     /// With the number that ties the two halves of a rename together.
@@ -41,6 +44,8 @@ pub(crate) struct Touch {
     pub(crate) last: Instant,
     pub(crate) is_removed: bool,
     pub(crate) was_directory: bool,
+    /// When the path has last come into being, if that is known.
+    arrived: Option<Instant>,
     /// The file's size, if it is known to be a visitor's upload.
     upload: Option<u64>,
 }
@@ -64,6 +69,8 @@ pub(crate) struct Touches {
     gaps: VecDeque<Gap>,
     /// Changes up to this time may be missing.
     forgotten: Option<Instant>,
+    /// The last of those that was to a file older than [`ARRIVAL_TIME`], or that may have been.
+    forgotten_edit: Option<Instant>,
     /// Changes go on being missed until the scanner has taken this ticket.
     blind_until: Option<u64>,
     /// The first half of the last rename, with the first event of that path.
@@ -80,6 +87,9 @@ impl Touches {
         let touch = self.note_span(key, first, now);
         touch.is_removed = matches!(event, Event::Removal | Event::MovedFrom(_));
         touch.was_directory |= is_directory;
+        if matches!(event, Event::Creation | Event::MovedTo(_)) {
+            touch.arrived = Some(now);
+        }
         if let Event::MovedFrom(rename) = event {
             self.moved = Some((rename, touch.first));
         }
@@ -89,7 +99,8 @@ impl Touches {
     pub(crate) fn note_listed(&mut self, key: &[u8], gap: &Gap, changed: Instant) {
         let last = changed.max(gap.began);
         if (gap.is_new || changed > gap.began) && self.forgotten < Some(last) {
-            self.note_span(key, gap.began, last);
+            let touch = self.note_span(key, gap.began, last);
+            touch.arrived = touch.arrived.or(gap.is_new.then_some(gap.began));
         }
     }
 
@@ -143,6 +154,22 @@ impl Touches {
         self.knows(window).then(|| cloned.collect())
     }
 
+    /// Whether the changes `since` that time have only added and removed paths, as an import or a purge does. A path that
+    /// has arrived up to [`ARRIVAL_TIME`] earlier counts as added.
+    pub(crate) fn has_no_edit(&self, since: Instant) -> bool {
+        let is_recent = |arrived: Instant| arrived + ARRIVAL_TIME >= since;
+        let may_hide_edit = |gap: &Gap| {
+            gap.ended.is_none_or(|ended| ended >= since) && !(gap.is_new && is_recent(gap.began))
+        };
+        let is_edit = |touch: &Touch| {
+            touch.last >= since && !touch.is_removed && !touch.arrived.is_some_and(is_recent)
+        };
+        self.blind_until.is_none()
+            && self.forgotten_edit < Some(since)
+            && !self.gaps.iter().any(may_hide_edit)
+            && !self.paths.values().any(is_edit)
+    }
+
     /// Forgets a path that the other nodes have, unless it has changed since it was `seen`.
     pub(crate) fn remove_copied(&mut self, key: &[u8], seen: Touch) {
         if self.is_unchanged(key, seen) {
@@ -180,11 +207,28 @@ impl Touches {
         }
     }
 
-    /// Forgets the changes up to `time`.
+    /// Notes that any change up to `time` may be missing.
     pub(crate) fn forget(&mut self, time: Instant) {
+        self.evict(time);
+        self.forgotten_edit = self.forgotten_edit.max(Some(time));
+    }
+
+    /// Drops the changes up to `time`, and remembers only when the last edit among them was.
+    fn evict(&mut self, time: Instant) {
         let before = (self.paths.len(), self.gaps.len());
-        self.paths.retain(|_, touch| touch.last > time);
-        (self.gaps).retain(|gap| gap.ended.is_none_or(|ended| ended > time));
+        for (_, touch) in self.paths.extract_if(|_, touch| touch.last <= time) {
+            let is_arrival = touch
+                .arrived
+                .is_some_and(|it| it + ARRIVAL_TIME >= touch.last);
+            let edited = (!touch.is_removed && !is_arrival).then_some(touch.last);
+            self.forgotten_edit = self.forgotten_edit.max(edited);
+        }
+        self.gaps.retain(|gap| {
+            let ended = gap.ended.filter(|ended| *ended <= time);
+            let is_arrival = |ended: &Instant| gap.is_new && gap.began + ARRIVAL_TIME >= *ended;
+            self.forgotten_edit = self.forgotten_edit.max(ended.filter(|it| !is_arrival(it)));
+            ended.is_none()
+        });
         if before != (self.paths.len(), self.gaps.len()) {
             self.paths.shrink_to(2 * self.paths.len());
         }
@@ -202,13 +246,14 @@ impl Touches {
     fn note_span(&mut self, key: &[u8], first: Instant, last: Instant) -> &mut Touch {
         if self.paths.len() >= TOUCHES_MAX {
             let mut times = Vec::from_iter(self.paths.values().map(|touch| touch.last));
-            self.forget(*times.select_nth_unstable(TOUCHES_MAX / 2).1);
+            self.evict(*times.select_nth_unstable(TOUCHES_MAX / 2).1);
         }
         let touch = self.paths.entry(key.to_vec()).or_insert(Touch {
             first,
             last,
             is_removed: false,
             was_directory: false,
+            arrived: None,
             upload: None,
         });
         (touch.first, touch.last) = (touch.first.min(first), touch.last.max(last));
@@ -279,6 +324,36 @@ mod tests {
     }
 
     #[test]
+    fn an_import_of_any_size_is_no_edit_and_hides_none() {
+        let import = |touches: &mut Touches, second| {
+            for number in 0..2 * TOUCHES_MAX {
+                for event in [Event::Creation, Event::Change] {
+                    touches.note(
+                        format!("{second}-{number}").as_bytes(),
+                        event,
+                        false,
+                        at(second) + Duration::from_micros(number as u64),
+                    );
+                }
+            }
+        };
+        let mut touches = Touches::default();
+        touches.note(b"old", Event::Creation, false, at(1));
+        touches.note(b"gone", Event::Removal, false, at(6));
+        import(&mut touches, 6);
+        assert!(touches.has_no_edit(at(5)));
+        touches.note(b"new", Event::Creation, false, at(7));
+        touches.note(b"new", Event::Change, false, at(10));
+        assert!(touches.has_no_edit(at(5)) && !touches.has_no_edit(at(9)));
+        touches.note(b"old", Event::Change, false, at(12));
+        assert!(!touches.has_no_edit(at(5)));
+        import(&mut touches, 14);
+        assert!(!touches.has_no_edit(at(11)) && touches.has_no_edit(at(13)));
+        touches.miss_until(1);
+        assert!(!touches.has_no_edit(at(20)));
+    }
+
+    #[test]
     fn the_contents_of_a_new_directory_count_from_its_arrival() {
         let mut touches = Touches::default();
         let gap = Gap {
@@ -318,7 +393,8 @@ mod tests {
             assert!(!touches.is_foreign_upload(&keys[0], window(1, 5, received)));
             is_skipped
         };
-        let (upload, page) = (Some(SIZE + 200_000), Some(500));
+        let upload = Some(SIZE + 200_000);
+        let page = Some(500);
         assert!(is_skipped(&[SIZE, 2 * SIZE, 10], upload, page));
         assert!(!is_skipped(&[SIZE], upload, upload));
         assert!(!is_skipped(&[SIZE], upload, None));

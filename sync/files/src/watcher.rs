@@ -240,6 +240,11 @@ impl Watcher {
         Instant::now()
     }
 
+    /// See [`Touches::has_no_edit`].
+    pub(crate) fn has_no_edit(&self, since: Instant) -> bool {
+        self.read().touches.has_no_edit(since)
+    }
+
     pub(crate) fn touches(&self) -> MappedMutexGuard<'_, Touches> {
         MutexGuard::map(self.state.lock(), |state| &mut state.touches)
     }
@@ -518,13 +523,16 @@ impl State {
 
     /// Records a change that responses wait for.
     fn record_awaited(&mut self, key: Key, event: &inotify::Event<'_>) {
-        let (flags, now) = (event.events(), Instant::now());
+        let flags = event.events();
+        let now = Instant::now();
         let kind = if flags.contains(ReadFlags::DELETE) {
             Event::Removal
         } else if flags.contains(ReadFlags::MOVED_FROM) {
             Event::MovedFrom(event.cookie())
         } else if flags.contains(ReadFlags::MOVED_TO) {
             Event::MovedTo(event.cookie())
+        } else if flags.contains(ReadFlags::CREATE) {
+            Event::Creation
         } else {
             Event::Change
         };

@@ -268,7 +268,8 @@ impl Burst {
 /// Whether the directory is an older state of what the index describes. It must not have been scanned yet.
 pub(crate) fn is_rolled_back(tree: &Tree, differences: &Differences) -> io::Result<bool> {
     let (mut is_older, mut missing) = (false, 0);
-    let (mut oldest_missing, mut newest_left) = (i64::MAX, differences.newest_intact);
+    let mut oldest_missing = i64::MAX;
+    let mut newest_left = differences.newest_intact;
     differences.each_record(tree, |key, record| {
         let is_outdated = tree.journal.lock().recovered.contains_key(key);
         let (Ok(stat), false) = (tree.root.stat_of(key), is_outdated) else {

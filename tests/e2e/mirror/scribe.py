@@ -6,7 +6,7 @@ from harness.steps.systemd import report, set_up
 from harness.support import parallel, wait
 from mirror.servers import STORAGE, setup
 
-APP = """import http.server, os, pathlib, sqlite3
+APP = """import http.server, os, pathlib, shutil, sqlite3, time
 kept_open = []
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self, text="well"):
@@ -35,6 +35,20 @@ class Handler(http.server.BaseHTTPRequestHandler):
             path.with_suffix(".part").write_text(text)
             os.replace(path.with_suffix(".part"), path)
         self.do_GET("stored")
+    def do_DELETE(self):
+        (shutil.rmtree if os.path.isdir(self.path) else os.unlink)(self.path)
+        self.do_GET("deleted")
+    def do_MOVE(self):
+        os.rename(self.path, self.headers["Destination"])
+        self.do_GET("moved")
+    def do_WAIT(self):
+        pathlib.Path("/var/tmp/waiting").touch()
+        while not os.path.exists(self.path):
+            time.sleep(0.05)
+        self.do_GET("arrived")
+    def do_LINK(self):
+        os.symlink(self.headers["Destination"], self.path)
+        self.do_GET("linked")
 http.server.ThreadingHTTPServer(("127.0.0.1", 8080), Handler).serve_forever()
 """
 UNIT = """[Service]
@@ -50,6 +64,13 @@ ExecStart=/usr/bin/sleep infinity
 [Install]
 WantedBy=multi-user.target
 """
+# Each directory below /data gets one kind of change as its first.
+OLD_FILES = """mkdir -p /data; cd /data; places="purged/album moved/from renamed single linked"
+    install -d -o shop purged moved $places /srv/shop/plugins /srv/shop/plugins/old
+    for place in $places /srv/shop/plugins/old; do install -o shop /etc/passwd $place/old; done
+    install -o shop /etc/passwd /srv/shop/plugins/old/main.py
+    install -o shop /etc/passwd /srv/shop/install.flag"""
+HAS_OLD_FILES = "cat /data/linked/old /srv/shop/plugins/old/main.py /srv/shop/install.flag"
 READ_NOTES = """import json, sqlite3, sys
 database = sqlite3.connect(sys.argv[1])
 assert database.execute("pragma integrity_check").fetchall() == [("ok",)]
@@ -73,8 +94,33 @@ def cluster(hosts, flags="--database none"):
 
 def store(host, path, text):
     """Returns whether the response says that another node has it."""
-    said = host.sh(f"curl -fsSi --max-time 30 -X PUT -d {text} http://127.0.0.1:9402{path}")
+    said = host.sh(f"curl -fsSi --max-time 60 -X PUT -d {text} http://127.0.0.1:9402{path}")
     return "pending" not in said
+
+
+def change(host, method, path, other=""):
+    """Deletes `path`, moves it to `other`, or links it to that. Returns what `store` does."""
+    request = f"-X {method} -H 'Destination: {other}' http://127.0.0.1:9402{path}"
+    return "pending" not in host.sh(f"curl -fsSi --max-time 60 {request}")
+
+
+def rearrange(host):
+    """Changes `OLD_FILES` without writing any."""
+    before = adopted(host)
+    change(host, "MOVE", "/srv/shop/plugins/old", "/srv/shop/plugins/disabled")
+    assert adopted(host) == before
+    assert change(host, "DELETE", "/data/purged/album")
+    assert change(host, "MOVE", "/data/moved/from", "/data/moved/to")
+    assert change(host, "MOVE", "/data/renamed/old", "/data/renamed/new")
+    assert change(host, "LINK", "/data/linked/new", "old")
+    assert change(host, "DELETE", "/srv/shop/install.flag")
+    assert change(host, "DELETE", "/data/single/old")
+
+
+def assert_rearranged(host):
+    found = host.sh("cd /data; find purged moved renamed single linked ! -type d").split()
+    assert sorted(found) == ["linked/new", "linked/old", "moved/to/old", "renamed/new"]
+    host.sh("! test -e /srv/shop/install.flag")
 
 
 def adopted(host):

@@ -1,9 +1,11 @@
 """Adopted paths in backups and at a standby site, and SQLite files beside a database server."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from harness.steps.systemd import is_active, report, set_up, wait_writer
-from harness.support import wait
+from harness.support import holds, wait
 from mirror import scribe
 from mirror.database_servers import MARIADB, POSTGRES, use_usual_unit
 from mirror.servers import STORAGE, apt, findings, install_local_package, setup, wait_settled
@@ -11,6 +13,11 @@ from mirror.servers import STORAGE, apt, findings, install_local_package, setup,
 # `setup` takes a unit of the app's user for a part of the app, so this one runs as root.
 OTHER_SERVICE = scribe.WORKER.replace("User=shop\n", "")
 DATABASE = "/var/www/book/data/site.db"
+# More files than the agent remembers, and one that no copy gets through during a test.
+ALBUM = "mkdir /data/import; cd /data/import; seq 30000 | xargs touch; truncate -s 1T endless"
+# A process that exits at once may be gone before the watcher can tell whose it was.
+IMPORT = """python3 -c 'import os, time
+os.rename("/data/import", "/data/photos/album"); time.sleep(1)'"""
 BUSY_WRITER = """import sqlite3, time
 database = sqlite3.connect("/data/a:b/busy.db", isolation_level=None)
 database.executescript("pragma journal_mode = wal; create table if not exists notes (text)")
@@ -124,6 +131,56 @@ def test_an_override_of_the_vote_also_moves_the_sqlite_files_beside_a_server(hos
     wait(standby.sh, f"basic-agent database writer {standby.name} --lose-writes")
     wait(scribe.store, standby, DATABASE, "after")
     assert scribe.notes(standby, DATABASE) == ["first", "second", "last", "after"]
+
+
+def test_a_first_write_is_never_acknowledged_unwatched(hosts):
+    first, second = everything = hosts(2)
+    scribe.install(first)
+    scribe.cluster(everything)
+    first.sh("install -d -o shop /data/flooded /data/missed /data/later; mkdir /var/tmp/flood")
+    wait_settled(everything)
+
+    # The app's write comes after more events than the kernel queues by default.
+    first.sh("systemctl kill --signal=STOP basic-agent-watch")
+    first.sh("cd /var/tmp/flood; seq 20000 | xargs touch")
+    with ThreadPoolExecutor(1) as pool:
+        storing = pool.submit(scribe.store, first, "/data/flooded/1", "kept")
+        wait(first.sh, "cat /data/flooded/1")
+        first.sh("systemctl kill --signal=CONT basic-agent-watch")
+        assert storing.result()
+    assert second.sh("cat /data/flooded/1") == "kept"
+
+    # The watcher hangs, and is replaced without having seen the write.
+    first.sh("systemctl kill --signal=STOP basic-agent-watch")
+    with pytest.raises(AssertionError, match="returned error: 50"):
+        scribe.store(first, "/data/missed/1", "refused")
+    assert wait(scribe.store, first, "/data/later/1", "kept")
+    assert second.sh("cat /data/later/1") == "kept"
+
+    first.sh("systemctl mask --runtime basic-agent-watch; pkill -KILL -f 'exe watch-write[s]'")
+    line = f"can lose the data in newly written paths on {first.name}"
+    wait(lambda: line in second.sh("basic-agent status").splitlines()[0])
+    assert scribe.store(first, "/data/later/2", "kept")
+
+
+def test_no_response_waits_for_an_import_by_hand(hosts):
+    first, second = everything = hosts(2)
+    scribe.install(first)
+    scribe.cluster(everything)
+    first.sh("install -d -o shop /data/photos")
+    first.sh(f"basic-agent configure --add app.dismiss=/data/import --yes; {ALBUM}")
+    wait_settled(everything)
+    scribe.store(first, "/data/photos/old", "old")
+    # The app's own last change must be over a second old.
+    holds(lambda: "/data/photos" in scribe.adopted(second), 2)
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(scribe.change, first, "WAIT", "/data/photos/album")
+        wait(first.sh, "cat /var/tmp/waiting")
+        first.sh(IMPORT)
+        assert waiting.result()
+    second.sh("! test -e /data/photos/album/endless")
+    assert scribe.store(first, "/data/photos/new", "new")
+    assert second.sh("cat /data/photos/new") == "new"
 
 
 def test_a_cut_off_writer_acknowledges_no_commit_to_sqlite_beside_a_server(hosts):

@@ -32,7 +32,9 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
         install -d -o shop /data/invoices /data/later /data/orders /etc/shop /var/inbox
         echo old >/data/scans/old.txt; echo deleted >/data/scans/deleted.txt
         chown shop: /srv/shop; systemctl enable --now worker""")
+    first.sh(scribe.OLD_FILES)
     for host in others:
+        wait(host.sh, scribe.HAS_OLD_FILES)
         wait(host.sh, "cat /data/scans/deleted.txt; systemctl is-enabled worker")
         # The job is skipped, or cancelled by the agent's first stop.
         host.sh("systemctl start worker || true")
@@ -68,6 +70,7 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
     for number in range(9):
         scribe.store(first, f"/srv/shop/compiled{number}.py", "code")
     assert [file for file in files if not scribe.store(first, file, "last")] == []
+    scribe.rearrange(first)
     first.sh("rm /srv/shop/compiled*.py")
     first.sh("echo unsent >/data/later/0.txt; sync /data/later/0.txt")
     first.destroy()
@@ -78,6 +81,7 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
     for host in others:
         for file in set(files) - {"/var/www/book/data/site.db"}:
             assert host.sh(f"cat {file}") == "last"
+        scribe.assert_rearranged(host)
         assert host.sh("ls /data/scans").split() == ["2027", "2028", "old.txt"]
         assert host.sh("stat -c %U:%a /data/scans /data/scans/old.txt").split() == [
             "shop:750",

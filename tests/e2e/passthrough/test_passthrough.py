@@ -1,10 +1,35 @@
 """With `--public=passthrough`, nginx's sites respond as on a plain server, and to nobody new."""
 
-from harness.support import wait
+import re
+from concurrent.futures import ThreadPoolExecutor
+
+from harness.support import holds, wait
 from passthrough.fronts import NGINX
 from passthrough.twins import file_stamps, kernel_rules
-from passthrough.visitors import STRANGER
+from passthrough.visitors import STRANGER, Request
 from public.sites import wait_settled
+
+
+def assert_one_attempt_waits(visitors, writer, standby):
+    """A web server whose queue is full drops a SYN. A retry would only add to that queue."""
+
+    def attempts():
+        elements = writer.sh("nft list set inet busy attempts").partition("elements")[2]
+        return len(re.findall(r"\d+", elements))
+
+    writer.sh(f"""nft 'table inet busy {{
+        set attempts {{ type inet_service; flags dynamic; }}
+        chain output {{
+            type filter hook output priority -500
+            ip saddr {STRANGER} tcp flags syn add @attempts {{ tcp sport }} drop
+        }}
+    }}'""")
+    with ThreadPoolExecutor(1) as pool:
+        visit = pool.submit(visitors.send, standby, Request("/"), 30)
+        wait(lambda: attempts() > 0)
+        holds(lambda: attempts() == 1, 4)
+        writer.sh("nft delete table inet busy")
+        assert visit.result().status == 200
 
 
 def test_the_sites_respond_as_their_twin_does(site_behind):
@@ -22,6 +47,8 @@ def test_the_sites_respond_as_their_twin_does(site_behind):
     site.assert_ban_holds(
         f"nft 'table inet bans {{ chain input {{ {chain}; }}; }}'", "nft delete table inet bans"
     )
+
+    assert_one_attempt_waits(site.visitors, first, second)
 
     rules = kernel_rules(second)
     for removal in "nft flush ruleset", "ip rule delete lookup 9400; ip -6 route flush table 9400":

@@ -104,27 +104,103 @@ async fn the_sources_files_replace_an_outdated_copy_and_their_neighbours_stay_lo
 }
 
 /// Adopts `/data` on all nodes when the first response asks.
-struct FirstWrite(Vec<Directories>);
+struct FirstWrite {
+    nodes: Vec<Directories>,
+    /// The files that the request has removed.
+    removed: Vec<PathBuf>,
+}
 
-impl Discovery for FirstWrite {
+/// Has missed some writes.
+struct Blind;
+
+impl Discovery for Blind {
     fn is_decided(&self, _: Instant) -> bool {
-        !self.0[0].adopted().is_empty()
+        false
     }
 
     fn decided(&self, _: Instant) -> BoxFuture<'_, bool> {
-        for (number, node) in self.0.iter().enumerate() {
+        Box::pin(async { false })
+    }
+
+    fn started(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    fn is_left_alone<'a>(&'a self, _: &'a Path, _: Instant) -> BoxFuture<'a, bool> {
+        Box::pin(async { false })
+    }
+}
+
+fn adopt_at_first_write(cluster: &Cluster, removed: Vec<PathBuf>) {
+    let nodes = Vec::from([0, 1, 2].map(|node| cluster.node(node).clone()));
+    (cluster.node(0)).set_discovery(Arc::new(FirstWrite { nodes, removed }));
+}
+
+impl Discovery for FirstWrite {
+    fn is_decided(&self, _: Instant) -> bool {
+        !self.nodes[0].adopted().is_empty()
+    }
+
+    fn decided(&self, _: Instant) -> BoxFuture<'_, bool> {
+        for (number, node) in self.nodes.iter().enumerate() {
             let source = [Source::ThisNode, Source::Peers][number.min(1)];
             node.adopt(&adopted("/data"), source).unwrap();
         }
-        Box::pin(async { true })
+        let source = self.nodes[0].clone();
+        let removed = self.removed.clone();
+        let noting = tokio::task::spawn_blocking(move || source.note_removed(&removed));
+        Box::pin(async { noting.await.unwrap().is_ok() })
+    }
+
+    fn started(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    fn is_left_alone<'a>(&'a self, _: &'a Path, _: Instant) -> BoxFuture<'a, bool> {
+        Box::pin(async { false })
+    }
+}
+
+#[tokio::test]
+async fn a_write_is_not_acknowledged_if_its_path_may_have_been_missed() {
+    let cluster = Cluster::start(2).await;
+    cluster.node(0).set_discovery(Arc::new(Blind));
+    assert_eq!(cluster.store(0, "/data/1", "1").await, Outcome::Isolated);
+}
+
+#[tokio::test]
+async fn the_response_to_the_first_removal_in_a_new_place_waits_for_the_other_nodes() {
+    // Many deletions take the way of the feed, unless the first scan is still running.
+    let removed = Vec::from_iter((0..8).map(|number| format!("/data/2020/{number}")));
+    for is_scan_endless in [false, true] {
+        let cluster = Cluster::start(3).await;
+        for node in 0..3 {
+            for path in removed
+                .iter()
+                .map(String::as_str)
+                .chain(["/data/2021/kept"])
+            {
+                write(&cluster.at(node, path), "old").unwrap();
+            }
+            if is_scan_endless {
+                backlogs::write_endless(&cluster.at(node, "/data/endless")).await;
+            }
+        }
+        adopt_at_first_write(&cluster, removed.iter().map(PathBuf::from).collect());
+        let remove = |_: &_| fs::remove_dir_all(cluster.at(0, "/data/2020"));
+        let outcome = timeout(TIMEOUT, cluster.request(0, remove)).await;
+        assert_eq!(outcome, Ok(Outcome::Replicated));
+        for node in [1, 2] {
+            assert!(removed.iter().all(|it| cluster.text(node, it).is_none()));
+            assert!(cluster.text(node, "/data/2021/kept").is_some());
+        }
     }
 }
 
 #[tokio::test]
 async fn the_response_to_the_first_write_in_a_new_place_waits_for_its_copies() {
     let cluster = Cluster::start(3).await;
-    let nodes = [0, 1, 2].map(|node| cluster.node(node).clone());
-    nodes[0].set_discovery(Arc::new(FirstWrite(nodes.to_vec())));
+    adopt_at_first_write(&cluster, Vec::new());
     assert_eq!(cluster.store(0, "/data/1", "1").await, Outcome::Replicated);
     for node in [1, 2] {
         assert_eq!(cluster.text(node, "/data/1").as_deref(), Some("1"));
@@ -142,7 +218,7 @@ async fn writes_are_copied_before_their_responses_while_all_nodes_scan_a_new_pat
         backlogs::write_endless(&cluster.at(node, "/data/endless")).await;
     }
     let nodes = [0, 1, 2].map(|node| cluster.node(node).clone());
-    nodes[0].set_discovery(Arc::new(FirstWrite(nodes.to_vec())));
+    adopt_at_first_write(&cluster, Vec::new());
     for path in ["/data/2027/01/first", "/data/2020/replaced"] {
         let outcome = timeout(TIMEOUT, cluster.store(0, path, "new")).await;
         assert_eq!(outcome, Ok(Outcome::Replicated));

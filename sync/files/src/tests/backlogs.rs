@@ -1,8 +1,9 @@
 //! Responses that are released ahead of a backlog.
 
-use futures_util::future::join;
+use futures_util::future::{BoxFuture, join};
 
 use super::*;
+use crate::Discovery;
 use crate::entry::Key;
 
 const UPLOAD: usize = 3 << 20;
@@ -48,6 +49,51 @@ impl Cluster {
         let are_busy = || (tree.progress.borrow().followers.values()).all(|it| it.has_backlog);
         until("the feeds offer it", are_busy).await;
     }
+}
+
+/// Knows that no program but an operator's has added a path.
+struct ByHand;
+
+impl Discovery for ByHand {
+    fn is_decided(&self, _: Instant) -> bool {
+        true
+    }
+
+    fn decided(&self, _: Instant) -> BoxFuture<'_, bool> {
+        Box::pin(async { true })
+    }
+
+    fn started(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    fn is_left_alone<'a>(&'a self, _: &'a Path, _: Instant) -> BoxFuture<'a, bool> {
+        Box::pin(async { true })
+    }
+}
+
+#[tokio::test]
+async fn a_response_waits_for_an_edit_but_not_for_an_import_by_hand() {
+    let cluster = Cluster::start(2).await;
+    assert_eq!(
+        cluster.upload(0, "edited", "old").await,
+        Outcome::Replicated
+    );
+    let uploaded = Instant::now();
+    until("it is old", || {
+        uploaded.elapsed() > 2 * crate::touches::ARRIVAL_TIME
+    })
+    .await;
+    let node = cluster.node(0);
+    node.set_discovery(Arc::new(ByHand));
+    let sent = Instant::now();
+    cluster.jam_scanner().await;
+    let outcome = timeout(TIMEOUT, node.hold_here(sent, true)).await;
+    assert_eq!(outcome, Ok(Outcome::Replicated));
+
+    let outcome = timeout(TIMEOUT, cluster.upload(0, "edited", "new")).await;
+    assert_eq!(outcome, Ok(Outcome::Replicated));
+    assert_eq!(fs::read(cluster.root(1).join("edited")).unwrap(), b"new");
 }
 
 #[tokio::test]
@@ -109,7 +155,8 @@ async fn a_file_that_is_moved_on_after_its_response_is_copied_under_its_new_name
 async fn only_the_uploader_waits_for_a_large_upload() {
     let cluster = Cluster::start(2).await;
     cluster.block("film");
-    let (node, sent) = (cluster.node(0), Instant::now());
+    let node = cluster.node(0);
+    let sent = Instant::now();
     write(&cluster.root(0).join("film"), vec![7; UPLOAD]).unwrap();
     write(&cluster.root(0).join("session"), "cart").unwrap();
     let mut upload = std::pin::pin!(node.hold_sized(sent, UPLOAD as u64 + 900));

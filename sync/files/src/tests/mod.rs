@@ -245,12 +245,12 @@ async fn refilling(files: usize) -> Cluster {
 
 async fn filled_with(files: usize, configure: fn(&mut Config)) -> Cluster {
     let cluster = Cluster::start_with(2, configure).await;
-    let fill = |root: &Path| {
-        (0..files)
-            .try_for_each(|number| write(&root.join(format!("{}/{number}", number % 3)), "content"))
-    };
+    let paths = || (0..files).map(|number| format!("{}/{number}", number % 3));
+    let fill = |root: &Path| paths().try_for_each(|path| write(&root.join(path), "content"));
     assert_eq!(cluster.request(0, fill).await, Outcome::Replicated);
-    assert!(cluster.is_equal());
+    assert!(paths().all(|path| cluster.read(1, &path).as_deref() == Some("content")));
+    // If the response has pushed its files, the feed may still be staging its own copy of one.
+    until("the nodes are equal", || cluster.is_equal()).await;
     cluster
 }
 

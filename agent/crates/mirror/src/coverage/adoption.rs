@@ -120,6 +120,41 @@ impl Adopter {
                 Err(verdict) => drop(inspector.inventory.lock().verdicts.insert(file, verdict)),
             }
         }
+        self.decide_unlisted(inspector);
+    }
+
+    /// A change that cannot be adopted gets no verdict, because it has left no file that a finding could name.
+    fn decide_unlisted(&mut self, inspector: &Inspector) {
+        let changes = inspector.inventory.lock().take_unlisted();
+        let is_covered = |path: &Path| inspector.inventory.lock().covered.contains(path);
+        let candidates = BTreeMap::from_iter(changes.iter().map(|change| {
+            let directories = inspector.inventory.lock().directories_for(&change.path);
+            (&*change.path, directories)
+        }));
+        let tops = candidates
+            .iter()
+            .map(|(path, directories)| directories.first().map_or(*path, |top| top));
+        let gone = self
+            .mirror
+            .removed_files(&tops.collect())
+            .unwrap_or_else(|error| {
+                warn!(%error, "cannot tell which files the app has removed, so they count as data");
+                Vec::new()
+            });
+        // An app that updates itself empties its directories of code, and those must stay with the mirror.
+        let code = Vec::from_iter(gone.iter().filter(|file| names::is_code(file)));
+        let had_code = |tree: &Path| code.iter().any(|file| file.starts_with(tree));
+        for (path, mut directories) in candidates {
+            directories.retain(|directory| !had_code(directory));
+            if !is_covered(path) && !had_code(path) && self.adopt(path, directories).is_ok() {
+                self.refresh(inspector);
+            }
+        }
+        for change in &changes {
+            if let Err(error) = self.mirror.note_unlisted(change, &gone) {
+                warn!(%error, "a deletion reaches the standbys only with its path's first copy");
+            }
+        }
     }
 
     /// Adopts the first of the `directories` that is fit, or else the file alone.
@@ -144,11 +179,12 @@ impl Adopter {
             .known
             .iter()
             .filter(|other| Some(other.root()) == file.parent());
+        let is_directory = file.symlink_metadata().is_ok_and(|found| found.is_dir());
         let outcome = if names::is_code(file) && directories.is_empty() {
             return Err(Verdict::Code);
         } else if is_in_release {
             Err(Obstacle::InRelease)
-        } else if !file.is_file() || siblings.count() >= SINGLE_FILES_MAX {
+        } else if is_directory || siblings.count() >= SINGLE_FILES_MAX {
             Err(obstacle.unwrap_or(Obstacle::ManyFiles))
         } else {
             self.mirror.adopt_path(file)

@@ -43,6 +43,8 @@ const NEWS_DELAY: Duration = Duration::from_secs(1);
 const FINDINGS_MAX: usize = 40;
 /// This many file conflicts in a day are no accident.
 const RECURRING_CONFLICTS: u64 = 3;
+/// What a failover can lose without the watcher.
+const UNWATCHED: &str = "newly written paths";
 
 /// The results of the inspections.
 #[derive(Debug)]
@@ -61,6 +63,8 @@ struct Report {
     inspection: Inspection,
     /// The last check of the signals has found no reason for a sample, and no scan runs.
     is_settled: bool,
+    /// The cluster adopts paths, but the watcher keeps failing.
+    has_lost_watcher: bool,
 }
 
 impl Inspections {
@@ -93,7 +97,11 @@ impl Inspections {
             directories.set_discovery(barrier.clone());
         }
         let (news, shared) = (changed.clone(), barrier.clone());
-        let starting = spawn_blocking(move || Worker::start(settings, news, shared, mirror));
+        let starting = spawn_blocking(move || {
+            let mut worker = Worker::start(settings, news, shared, mirror);
+            worker.choose_evidence();
+            worker
+        });
         let Ok(mut worker) = starting.await else {
             return;
         };
@@ -141,7 +149,11 @@ impl Inspections {
     pub async fn publish(self: Arc<Self>, records: Records, cluster: Cluster) {
         let mut results = self.last.subscribe();
         while results.changed().await.is_ok() {
-            let report = self.report();
+            let Report {
+                inspection: report,
+                has_lost_watcher,
+                ..
+            } = self.current();
             let open = report
                 .inventory
                 .iter()
@@ -168,6 +180,9 @@ impl Inspections {
                 lists
                     .at_risk
                     .retain(|subject| subject != findings::ATTRIBUTES);
+                lists
+                    .at_risk
+                    .extend(has_lost_watcher.then(|| UNWATCHED.to_owned()));
             }
             // The next result tries again.
             if let Err(error) = unreplicated::publish(&records, &cluster, &lists).await {
@@ -350,6 +365,7 @@ impl Worker {
         self.inspector.inventory.lock().save();
         Report {
             inspection,
+            has_lost_watcher: self.barrier.has_given_up(),
             is_settled: self.reason.is_none()
                 && !self.is_unsettled
                 && !self.observer.as_ref().is_some_and(Observer::has_scan_ahead),
@@ -463,6 +479,7 @@ impl Monitored for Inspections {
         let Report {
             inspection: report,
             is_settled,
+            ..
         } = self.current();
         let findings = report.findings.iter();
         let unreplicated = findings.filter(|finding| !finding.is(Kind::CodeReplicated));

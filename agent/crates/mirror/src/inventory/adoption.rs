@@ -7,7 +7,7 @@ use basic_os::host::files::PathFacts as _;
 use basic_os::host::{listing, names};
 
 use super::ledger::OPEN_MAX;
-use super::{Evidence, Inventory, Obstacle};
+use super::{Evidence, Inventory, Obstacle, Unlisted};
 
 /// What the inventory rests on while the cluster adopts written paths.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -52,6 +52,23 @@ impl Inventory {
         is_due
     }
 
+    /// Returns whether the change needs a decision. One in an adopted path may have come just before the adoption.
+    pub(super) fn queue_unlisted(&mut self, change: Unlisted) -> bool {
+        let path = &change.path;
+        let is_due = self.adoption.is_some()
+            && (self.covered.is_adopted(path) || !self.covered.contains(path))
+            && !self.is_dismissed(path);
+        if is_due && self.unlisted.len() < OPEN_MAX {
+            self.unlisted.insert(change);
+        }
+        is_due
+    }
+
+    /// The caller must decide these changes.
+    pub(crate) fn take_unlisted(&mut self) -> BTreeSet<Unlisted> {
+        std::mem::take(&mut self.unlisted)
+    }
+
     /// Whether the next decision will look at this file.
     pub(super) fn awaits_decision(&self, file: &Path) -> bool {
         (self.written.contains(file) || self.ledger.place_around(file).is_some())
@@ -61,13 +78,16 @@ impl Inventory {
     /// Drops the queue on a node that decides nothing. Its files are outdated by the time it is the writer.
     pub(crate) fn forget_queued(&mut self) {
         self.written.clear();
+        self.unlisted.clear();
     }
 
     /// Whether a written file that no path covers needs a decision.
     fn is_undecided(&self, file: &Path) -> bool {
-        !self.verdicts.contains_key(file)
-            && !self.dismissed.iter().any(|above| file.starts_with(above))
-            && super::may_exist(file)
+        !self.verdicts.contains_key(file) && !self.is_dismissed(file) && super::may_exist(file)
+    }
+
+    pub(super) fn is_dismissed(&self, path: &Path) -> bool {
+        self.dismissed.iter().any(|above| path.starts_with(above))
     }
 
     /// The directories around a file that could be replicated whole, the best one first.

@@ -3,27 +3,35 @@
 //! The watcher is another process, and reports a write only after [`HOLD`](super::protocol::HOLD). So a response asks it to
 //! *flush*: to report at once what it knows. That takes a round trip, which most responses are spared. They read two
 //! [`Signals`] instead, which show without the watcher's help that it has nothing to report.
+//!
+//! A write is not acknowledged if its decision is overdue, or if a watcher has ended while its request ran.
 
 use std::io::{self, IoSlice, IoSliceMut, Write as _};
 use std::mem::MaybeUninit;
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::net::Shutdown;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use basic_directories::Discovery;
 use futures_util::future::BoxFuture;
-use parking_lot::RwLock;
-use rustix::io::ioctl_fionread;
+use parking_lot::{Mutex, RwLock};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
-/// A flush or a decision that takes longer holds no further response. A decision may have to wait for a scan of the mirror.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+/// A watcher that takes longer for a flush is replaced.
+const FLUSH_MAX: Duration = Duration::from_secs(20);
+/// A decision may have to wait for a scan of the mirror.
+const DECISION_MAX: Duration = Duration::from_secs(120);
+/// If no watcher has run for this long, the site goes on without one, and `status` says what a failover can lose.
+const ABSENCE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(crate) struct Barrier {
@@ -32,20 +40,30 @@ pub(crate) struct Barrier {
     /// `None` while no watcher runs.
     signals: RwLock<Option<Signals>>,
     state: watch::Sender<State>,
+    /// What the last flush has reported: since when each directory has been quiet.
+    quiet: Mutex<Vec<(PathBuf, Instant)>>,
 }
 
 /// The descriptors that the watcher shares with the agent.
 #[derive(Debug)]
 pub(super) struct Signals {
-    /// Its fanotify group, which the agent never reads.
-    events: OwnedFd,
+    /// Its fanotify groups, which the agent never reads.
+    groups: Vec<OwnedFd>,
     /// It has a byte to read while the watcher handles events, and while that holds a file which may need adopting. A byte
     /// that the agent writes asks for a flush.
     line: UnixStream,
+    /// The watcher's connection.
+    socket: UnixStream,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
+    /// Since when a watcher should have been running.
+    absent: Option<Instant>,
+    /// A watcher has ended, and its successor does not watch yet.
+    is_interrupted: bool,
+    /// When the last interruption was over.
+    resumed: Option<Instant>,
     /// When the agent has asked for the flush that is in progress.
     flushing: Option<Instant>,
     /// The inventory has all writes before this time.
@@ -86,15 +104,56 @@ impl Barrier {
             .send_modify(|state| state.undecided = Some(Instant::now()));
     }
 
-    pub(super) fn note_flushed(&self) {
+    pub(super) fn note_flushed(&self, quiet: Vec<(PathBuf, Duration)>) {
+        let since =
+            |(directory, duration)| Some((directory, Instant::now().checked_sub(duration)?));
+        *self.quiet.lock() = quiet.into_iter().filter_map(since).collect();
         self.state
             .send_modify(|state| state.flushed = state.flushing.take());
     }
 
-    /// `None` says that the watcher has ended, and will not complete its flush.
-    pub(super) fn set_signals(&self, signals: Option<Signals>) {
-        *self.signals.write() = signals;
-        self.state.send_modify(|state| state.flushing = None);
+    /// Whether the cluster adopts paths, and a watcher should have been running for some time.
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.is_on.load(Relaxed) && self.state.borrow().has_given_up()
+    }
+
+    pub(super) fn expect_watcher(&self) {
+        self.state
+            .send_modify(|state| state.absent = Some(Instant::now()));
+    }
+
+    pub(super) fn set_signals(&self, signals: Signals) {
+        *self.signals.write() = Some(signals);
+    }
+
+    pub(super) fn note_watching(&self) {
+        self.state.send_modify(|state| {
+            if state.is_interrupted && !state.has_given_up() {
+                state.resumed = Some(Instant::now());
+            }
+            state.absent = None;
+            state.is_interrupted = false;
+        });
+    }
+
+    /// The watcher will not complete its flush, and the writes that it had not reported are lost.
+    pub(super) fn note_ended(&self) {
+        // A response must not find the signals gone before it can know why.
+        let mut signals = self.signals.write();
+        self.state.send_modify(|state| {
+            state.flushing = None;
+            state.is_interrupted |= state.absent.is_none();
+            state.absent.get_or_insert_with(Instant::now);
+        });
+        *signals = None;
+    }
+
+    /// This host allows no watcher, so nothing waits for one.
+    pub(super) fn note_unsupported(&self) {
+        self.state.send_modify(|state| {
+            state.absent = None;
+            state.is_interrupted = false;
+        });
     }
 
     /// Returns once the inventory has all writes so far, or no watcher runs. Concurrent calls share a flush.
@@ -102,7 +161,19 @@ impl Barrier {
         let asked = Instant::now();
         let mut changes = self.state.subscribe();
         while changes.borrow_and_update().flushed < Some(asked) && self.request_flush() {
-            let _ = changes.changed().await;
+            let current = changes.borrow().flushing;
+            let is_over = |state: &State| current.is_none() || state.flushing != current;
+            if timeout(FLUSH_MAX, changes.wait_for(is_over)).await.is_err() {
+                self.disconnect();
+            }
+        }
+    }
+
+    /// Makes the agent take the watcher for ended.
+    fn disconnect(&self) {
+        if let Some(signals) = &*self.signals.read() {
+            // This fails only if the watcher has ended already.
+            let _ = signals.socket.shutdown(Shutdown::Both);
         }
     }
 
@@ -115,7 +186,7 @@ impl Barrier {
         self.state.send_if_modified(|state| {
             if state.flushing.is_none() {
                 state.flushing = Some(Instant::now());
-                // This fails only if the watcher has ended, which `set_signals` will then report.
+                // This fails only if the watcher has ended, which `note_ended` will then report.
                 let _ = (&signals.line).write_all(&[0]);
             }
             false
@@ -126,45 +197,78 @@ impl Barrier {
     fn needs_flush(&self) -> bool {
         // The watcher lowers its signal before the agent has read its reports, so the state is read last.
         let has_news = self.signals.read().as_ref().is_some_and(Signals::has_news);
-        let flushing = self.state.borrow().flushing;
-        flushing.map_or(has_news, |asked| asked.elapsed() < WAIT_MAX)
+        has_news || self.state.borrow().flushing.is_some()
     }
 }
 
 impl State {
     fn awaits_decision(&self, since: Instant) -> bool {
-        self.undecided
-            .is_some_and(|noted| noted >= since && noted.elapsed() < WAIT_MAX)
+        self.undecided >= Some(since)
+    }
+
+    fn has_given_up(&self) -> bool {
+        (self.absent).is_some_and(|since| since.elapsed() >= ABSENCE_MAX)
+    }
+
+    fn may_have_missed(&self, since: Instant) -> bool {
+        self.is_interrupted && !self.has_given_up() || self.resumed > Some(since)
     }
 }
 
 impl Discovery for Barrier {
     fn is_decided(&self, since: Instant) -> bool {
-        !self.is_on.load(Relaxed)
-            || !self.needs_flush() && !self.state.borrow().awaits_decision(since)
+        let is_open = |state: &State| state.awaits_decision(since) || state.may_have_missed(since);
+        !self.is_on.load(Relaxed) || !self.needs_flush() && !is_open(&self.state.borrow())
     }
 
     fn decided(&self, since: Instant) -> BoxFuture<'_, bool> {
         let waiting = async move {
             if !self.is_on.load(Relaxed) {
-                return;
+                return true;
             } else if self.needs_flush() {
                 self.flush().await;
+            }
+            if self.state.borrow().may_have_missed(since) {
+                return false;
             }
             self.state.send_if_modified(|state| {
                 state.awaits_decision(since) && !std::mem::replace(&mut state.is_awaited, true)
             });
             let mut state = self.state.subscribe();
             let _ = state.wait_for(|state| !state.awaits_decision(since)).await;
+            true
         };
-        Box::pin(async { timeout(WAIT_MAX, waiting).await.is_ok() })
+        Box::pin(async { timeout(DECISION_MAX, waiting).await == Ok(true) })
+    }
+
+    fn is_left_alone<'a>(&'a self, directory: &'a Path, since: Instant) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let asked = Instant::now();
+            if self.is_on.load(Relaxed) {
+                self.flush().await;
+            }
+            let is_quiet = |(path, began): &(PathBuf, Instant)| path == directory && *began < since;
+            let is_current = self.state.borrow().flushed >= Some(asked);
+            is_current && self.quiet.lock().iter().any(is_quiet)
+        })
+    }
+
+    fn started(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            let mut state = self.state.subscribe();
+            let Some(absent) = state.borrow().absent.filter(|_| self.is_on.load(Relaxed)) else {
+                return;
+            };
+            let watching = state.wait_for(|state| state.absent.is_none());
+            let _ = timeout_at((absent + ABSENCE_MAX).into(), watching).await;
+        })
     }
 }
 
 impl Signals {
-    /// The watcher's first message: the group and the line, or nothing if it cannot watch.
+    /// The watcher's first message: the line and the groups, or nothing if it cannot watch.
     pub(super) fn send(agent: &UnixStream, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(descriptors));
         sendmsg(
@@ -181,7 +285,7 @@ impl Signals {
             target_os = "linux" => RecvFlags::CMSG_CLOEXEC,
             _ => RecvFlags::empty(),
         };
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         rustix::io::retry_on_intr(|| {
             recvmsg(
@@ -194,23 +298,33 @@ impl Signals {
         let Some(RecvAncillaryMessage::ScmRights(mut descriptors)) = control.drain().next() else {
             return Ok(None);
         };
-        let pair = descriptors.next().zip(descriptors.next());
-        Ok(pair.map(|(events, line)| Self {
-            events,
+        let socket = watcher.try_clone()?;
+        Ok(descriptors.next().map(|line| Self {
             line: line.into(),
+            groups: descriptors.collect(),
+            socket,
         }))
     }
 
-    /// The watcher raises the line before it takes an event from the group, so in this order one of them shows each write.
+    /// The watcher raises the line before it takes an event from a group, so in this order one of them shows each write.
+    /// poll(2) looks at them in order, and unlike `FIONREAD` does not walk a group's queue.
     fn has_news(&self) -> bool {
-        ioctl_fionread(&self.events) != Ok(0) || ioctl_fionread(&self.line) != Ok(0)
+        let sources = self
+            .groups
+            .iter()
+            .map(AsFd::as_fd)
+            .chain([self.line.as_fd()]);
+        let readable = |source| PollFd::from_borrowed_fd(source, PollFlags::IN);
+        poll(
+            &mut Vec::from_iter(sources.map(readable)),
+            Some(&Timespec::default()),
+        ) != Ok(0)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::io::Read as _;
-    use std::os::fd::AsFd as _;
 
     use futures_util::FutureExt as _;
 
@@ -219,11 +333,15 @@ mod tests {
     /// A barrier, and the watcher's ends of its group and of its line.
     fn watched() -> (Barrier, UnixStream, UnixStream) {
         let [link, group, line] = [(); 3].map(|()| UnixStream::pair().unwrap());
-        Signals::send(&link.0, &[group.1.as_fd(), line.1.as_fd()]).unwrap();
+        Signals::send(&link.0, &[line.1.as_fd(), group.1.as_fd()]).unwrap();
         let barrier = Barrier::default();
-        barrier.set_signals(Signals::receive(&link.1).unwrap());
+        barrier.expect_watcher();
+        barrier.set_signals(Signals::receive(&link.1).unwrap().unwrap());
+        barrier.note_watching();
         barrier.set_on(true);
         line.0.set_nonblocking(true).unwrap();
+        // The watcher keeps its connection open.
+        std::mem::forget(link.0);
         (barrier, group.0, line.0)
     }
 
@@ -243,20 +361,39 @@ mod tests {
         assert_eq!((&mut first).now_or_never(), None);
         assert_eq!((&mut second).now_or_never(), None);
         assert_eq!(flush_requests(&line), 1);
-        barrier.note_flushed();
+        barrier.note_flushed(Vec::new());
         assert_eq!(first.now_or_never(), Some(true));
         assert_eq!((&mut second).now_or_never(), None);
         assert_eq!(flush_requests(&line), 1);
 
         let earlier_round = Instant::now();
         barrier.note_undecided();
-        barrier.note_flushed();
+        barrier.note_flushed(Vec::new());
         barrier.note_decided(earlier_round);
         assert_eq!((&mut second).now_or_never(), None);
         assert!(barrier.is_awaited());
         barrier.note_decided(Instant::now());
         assert_eq!(second.now_or_never(), Some(true));
         assert!(!barrier.is_awaited());
+    }
+
+    #[tokio::test]
+    async fn only_a_new_flush_shows_that_a_directory_is_left_alone() {
+        let (barrier, _group, _line) = watched();
+        let sent = Instant::now();
+        let quiet = |seconds| vec![("/data".into(), Duration::from_secs(seconds))];
+        for (directory, seconds, expected) in [
+            ("/data", 0, false),
+            ("/other", 1, false),
+            ("/data", 1, true),
+        ] {
+            let mut asking = barrier.is_left_alone(directory.as_ref(), sent);
+            assert_eq!((&mut asking).now_or_never(), None);
+            barrier.note_flushed(quiet(seconds));
+            assert_eq!(asking.await, expected);
+        }
+        barrier.note_ended();
+        assert!(!barrier.is_left_alone("/data".as_ref(), sent).await);
     }
 
     #[tokio::test]
@@ -268,18 +405,57 @@ mod tests {
         assert!(barrier.is_decided(Instant::now() + Duration::from_millis(1)));
     }
 
-    #[tokio::test]
-    async fn no_response_waits_for_a_watcher_that_has_ended_or_hangs() {
-        let (barrier, _group, mut line) = watched();
+    #[tokio::test(start_paused = true)]
+    async fn a_write_fails_if_its_decision_is_overdue() {
+        let (barrier, _group, _line) = watched();
         let sent = Instant::now();
+        barrier.note_undecided();
+        assert!(!barrier.decided(sent).await);
+        assert!(!barrier.is_decided(sent));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watcher_that_hangs_is_disconnected_and_the_waiting_write_fails() {
+        let (barrier, _group, mut line) = watched();
         line.write_all(&[0]).unwrap();
-        let mut waiting = barrier.decided(sent);
-        assert_eq!((&mut waiting).now_or_never(), None);
+        let ending = async {
+            tokio::time::sleep(FLUSH_MAX + Duration::from_secs(1)).await;
+            let socket = barrier.signals.read().as_ref().unwrap().socket.try_clone();
+            let error = socket.unwrap().write(&[0]).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::BrokenPipe);
+            barrier.note_ended();
+        };
+        assert!(!tokio::join!(barrier.decided(Instant::now()), ending).0);
+    }
+
+    #[tokio::test]
+    async fn a_write_fails_if_its_request_overlaps_an_interruption_of_the_watch() {
+        let (barrier, _group, _line) = watched();
+        let before = Instant::now();
+        barrier.note_ended();
+        let during = Instant::now();
+        assert!(!barrier.is_decided(during) && !barrier.decided(during).await);
+        let mut started = barrier.started();
+        assert_eq!((&mut started).now_or_never(), None);
+        barrier.note_watching();
+        started.await;
+        assert!(!barrier.decided(before).await && !barrier.decided(during).await);
+        assert!(barrier.is_decided(Instant::now()));
+    }
+
+    #[tokio::test]
+    async fn the_site_goes_on_without_a_watcher_that_does_not_return() {
+        let (barrier, _group, _line) = watched();
+        let sent = Instant::now();
+        barrier.note_ended();
+        assert!(!barrier.has_given_up());
         barrier
             .state
-            .send_modify(|state| state.flushing = sent.checked_sub(WAIT_MAX));
-        assert!(barrier.is_decided(sent));
-        barrier.set_signals(None);
-        assert_eq!(waiting.now_or_never(), Some(true));
+            .send_modify(|state| state.absent = sent.checked_sub(ABSENCE_MAX));
+        barrier.note_ended();
+        barrier.started().await;
+        assert!(barrier.has_given_up() && barrier.is_decided(sent));
+        barrier.note_watching();
+        assert!(!barrier.has_given_up() && barrier.is_decided(sent));
     }
 }

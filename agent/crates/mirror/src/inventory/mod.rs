@@ -19,6 +19,8 @@ mod adoption;
 mod barrier;
 pub mod code;
 pub(crate) mod covered;
+#[cfg(target_os = "linux")]
+mod entries;
 mod findings;
 mod holdings;
 mod ledger;
@@ -27,6 +29,8 @@ mod links;
 pub(crate) mod observer;
 mod obstacle;
 mod protocol;
+#[cfg(target_os = "linux")]
+mod quiet;
 #[cfg(target_os = "linux")]
 mod sampling;
 pub mod scan;
@@ -37,6 +41,8 @@ mod unclosed;
 mod watch;
 #[cfg(target_os = "linux")]
 mod watcher;
+#[cfg(target_os = "linux")]
+mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -60,8 +66,8 @@ pub use holdings::Clues;
 pub(crate) use ledger::Evidence;
 use ledger::{Ledger, Sighting};
 pub(crate) use obstacle::Obstacle;
-pub(crate) use protocol::Scope;
 use protocol::Write;
+pub(crate) use protocol::{Scope, Unlisted};
 use scan::Scan;
 
 /// In the data directory.
@@ -102,6 +108,8 @@ pub struct Inventory {
     pub adoption: Option<Adoption>,
     /// The data files that have been written since the last decision. The ledger keeps only a few of each place.
     written: BTreeSet<PathBuf>,
+    /// The same for the paths that the app has removed, and the directories that it has moved in.
+    unlisted: BTreeSet<Unlisted>,
     /// The written files that have not been adopted.
     pub(crate) verdicts: BTreeMap<PathBuf, Verdict>,
 }
@@ -125,6 +133,7 @@ impl Inventory {
             replicated_code: Vec::new(),
             adoption: None,
             written: BTreeSet::new(),
+            unlisted: BTreeSet::new(),
             verdicts: BTreeMap::new(),
         }
     }
@@ -384,12 +393,7 @@ impl Inventory {
     fn reported_places(&self) -> Vec<(&Path, &Sighting)> {
         let is_reported = |sighting: &&Sighting| {
             let is_delayed = matches!(self.verdicts.get(&sighting.file), Some(Verdict::Delayed(_)));
-            self.adoption.is_none()
-                || is_delayed
-                || self
-                    .dismissed
-                    .iter()
-                    .any(|above| sighting.file.starts_with(above))
+            self.adoption.is_none() || is_delayed || self.is_dismissed(&sighting.file)
         };
         let places = self.ledger.sightings_by_place();
         places

@@ -165,7 +165,7 @@ impl Observer {
                     rfc3339(since)
                 );
                 if !refused.is_empty() {
-                    text += &format!(", but not on {}", refused.join(", "));
+                    text += &format!(", but not {}", refused.join(", "));
                 }
                 text
             }

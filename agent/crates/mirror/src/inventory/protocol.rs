@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
-/// Apps write a temporary file and then rename it, which is no write. So the watcher keeps a file open for this long, and
+/// Apps write a temporary file and then rename it, which not every file system reports. So the watcher keeps a file open for this long, and
 /// then reports the name that it has by then.
 pub(super) const HOLD: Duration = Duration::from_secs(5);
 
@@ -54,12 +54,14 @@ pub(super) enum Report {
         refused: Vec<String>,
     },
     Write(Write),
+    Unlisted(Unlisted),
     /// It has reported the writes that came before the agent's request for a flush.
-    Flushed,
+    Flushed {
+        /// For how long only people's commands have added, renamed or removed paths in these replicated directories.
+        quiet: Vec<(PathBuf, Duration)>,
+    },
     /// The app may have stored a file whose name or whose writer is not known, and only a scan can tell.
     Unclear(Doubt),
-    /// The kernel's queue has overflowed.
-    Missed,
     /// This host does not let it watch, as in most containers. It exits.
     Unsupported(String),
     /// It is about to exit.
@@ -79,6 +81,13 @@ pub(super) struct Write {
     /// The inode's change time when the watcher read the event. Unlike `time`, it does not depend on how far the watcher
     /// is behind. Unlike the time of modification, no archive restores it.
     pub(super) changed: SystemTime,
+}
+
+/// A change of the app's that leaves no new file behind: it has removed an older path, or has moved a directory there.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Unlisted {
+    pub(crate) path: PathBuf,
+    pub(crate) is_directory: bool,
 }
 
 pub(super) fn send(mut socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {

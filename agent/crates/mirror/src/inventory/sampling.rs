@@ -122,7 +122,8 @@ mod tests {
             ("/srv/shop/cache/a", true),
         ] {
             for (adopts, is_by_app) in [(false, false), (true, false), (true, true)] {
-                let (mut sampling, scope) = (Sampling::default(), scope(adopts));
+                let mut sampling = Sampling::default();
+                let scope = scope(adopts);
                 let charge = |_| sampling.charge(file.as_ref(), is_by_app, &scope);
                 let mutes = (0..1000).filter_map(charge).count();
                 assert_eq!(mutes, usize::from(is_muted || !adopts), "{file}");
@@ -132,7 +133,8 @@ mod tests {
 
     #[test]
     fn other_files_do_not_use_up_the_report_of_a_data_file() {
-        let (mut sampling, scope) = (Sampling::default(), scope(true));
+        let mut sampling = Sampling::default();
+        let scope = scope(true);
         let mut admits = |name: &str| sampling.admits_report(&Path::new("/d").join(name), &scope);
         let names = (0..100).flat_map(|it| [format!("{it}.php"), "a.log".into(), "a.json".into()]);
         assert_eq!(names.filter(|name| admits(name)).count(), 3 * REPORTS_MAX);

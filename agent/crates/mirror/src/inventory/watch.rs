@@ -16,15 +16,18 @@ use tokio::sync::Notify;
 use tracing::{info, warn};
 
 use super::barrier::Signals;
-use super::protocol::{Doubt, Report, Scope, Write, send};
+use super::protocol::{Doubt, Report, Scope, Unlisted, Write, send};
 use super::{Barrier, Inventory};
 use basic_os::host::units::run;
 
 const UNIT: &str = "basic-agent-watch.service";
 /// In the data directory, until the watcher has connected.
 const SOCKET: &str = "watch.sock";
-/// It reads the paths of other programs' files, and runs the agent's binary through /proc.
-const PROPERTIES: [&str; 6] = [
+/// It reads the paths of other programs' files, and runs the agent's binary through /proc. Responses wait for it, so a busy
+/// host must not starve it. The kernel's queues of events count towards its memory, which is their only bound.
+const PROPERTIES: [&str; 8] = [
+    "CPUWeight=1000",
+    "MemoryMax=512M",
     "CapabilityBoundingSet=CAP_SYS_ADMIN CAP_DAC_READ_SEARCH CAP_SYS_PTRACE",
     "Description=Basic Agent: watches where the app writes",
     "DefaultDependencies=no",
@@ -57,7 +60,7 @@ pub(crate) enum State {
     Watching {
         /// No write has been missed since then.
         since: SystemTime,
-        /// The file systems that the kernel refuses to watch.
+        /// What the kernel refuses to watch, in words.
         refused: Vec<String>,
     },
     /// With the cause.
@@ -83,6 +86,7 @@ impl Watch {
         changed: Arc<Notify>,
         barrier: Arc<Barrier>,
     ) -> Arc<Self> {
+        barrier.expect_watcher();
         let watch = Arc::new(Self {
             inventory,
             changed,
@@ -140,11 +144,11 @@ impl Watch {
     }
 
     fn keep_running(&self) {
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = Duration::ZERO;
         loop {
             let began = Instant::now();
             let outcome = self.launch().and_then(|socket| self.receive(socket));
-            self.barrier.set_signals(None);
+            self.barrier.note_ended();
             let cause = match outcome {
                 Ok(cause) => {
                     info!(
@@ -152,6 +156,7 @@ impl Watch {
                         "the app's writes cannot be watched, so the disks are scanned more often"
                     );
                     self.is_refused.store(true, Relaxed);
+                    self.barrier.note_unsupported();
                     return self.set_state(State::Unwatched(cause));
                 }
                 Err(error) => error.to_string(),
@@ -161,10 +166,12 @@ impl Watch {
             self.note_unclear(Doubt::Any);
             self.set_state(State::Unwatched(cause));
             if began.elapsed() > BACKOFF_MAX {
-                backoff = BACKOFF_MIN;
+                backoff = Duration::ZERO;
             }
+            // A watcher that hangs would keep the unit's name. This fails if the unit is gone already.
+            let _ = run(&["systemctl", "stop", UNIT]);
             thread::sleep(backoff);
-            backoff = (2 * backoff).min(BACKOFF_MAX);
+            backoff = (2 * backoff).clamp(BACKOFF_MIN, BACKOFF_MAX);
         }
     }
 
@@ -185,28 +192,26 @@ impl Watch {
 
     /// Returns why this host cannot be watched. After an error, another watcher may succeed.
     fn receive(&self, socket: UnixStream) -> io::Result<String> {
-        self.barrier.set_signals(Signals::receive(&socket)?);
+        if let Some(signals) = Signals::receive(&socket)? {
+            self.barrier.set_signals(signals);
+        }
         for line in BufReader::new(socket).lines() {
             let since = SystemTime::now();
             match (serde_json::from_str(&line?)?, self.state()) {
                 (Report::Unsupported(cause), _) => return Ok(cause),
                 (Report::Failed(cause), _) => return Err(io::Error::other(cause)),
                 (Report::Write(write), _) => self.note_write(write),
-                (Report::Flushed, _) => self.barrier.note_flushed(),
+                (Report::Unlisted(change), _) => self.note_unlisted(change),
+                (Report::Flushed { quiet }, _) => self.barrier.note_flushed(quiet),
                 (Report::Watching { refused }, State::Watching { since, .. }) => {
                     self.set_state(State::Watching { since, refused });
                 }
                 (Report::Watching { refused }, _) => {
                     info!("watching the app's writes");
-                    self.set_state(State::Watching { since, refused });
-                }
-                (Report::Missed, State::Watching { refused, .. }) => {
-                    warn!("the watcher has fallen behind, and has missed some writes");
-                    self.note_unclear(Doubt::Any);
+                    self.barrier.note_watching();
                     self.set_state(State::Watching { since, refused });
                 }
                 (Report::Unclear(doubt), _) => self.note_unclear(doubt),
-                (Report::Missed, _) => self.note_unclear(Doubt::Any),
             }
         }
         Err(io::Error::other("the watcher has stopped"))
@@ -221,6 +226,14 @@ impl Watch {
             self.barrier.note_undecided();
         }
         self.changed.notify_one();
+    }
+
+    fn note_unlisted(&self, change: Unlisted) {
+        let mut inventory = self.inventory.lock();
+        if inventory.queue_unlisted(change) {
+            self.barrier.note_undecided();
+            self.changed.notify_one();
+        }
     }
 
     fn set_state(&self, state: State) {

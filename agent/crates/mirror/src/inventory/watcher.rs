@@ -7,10 +7,10 @@
 //! The watcher only listens, so it never delays a write. A response may wait for it: see `barrier`. It exits when the agent
 //! closes the socket.
 
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
-use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -20,26 +20,28 @@ use nix::errno::Errno;
 use nix::fcntl::AT_FDCWD;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
+use rustix::io::ioctl_fionread;
 
 use super::barrier::Signals;
+use super::entries::{Change, Entries, Event, path_of};
 use super::ledger::as_text;
-use super::protocol::{Doubt, HOLD, Report, Scope, Write, send};
+use super::protocol::{Doubt, HOLD, Report, Scope, Unlisted, Write, send};
+use super::quiet::Quiet;
 use super::sampling::{self, Sampling};
+use super::writers::{Writer, WriterKind, Writers};
 use super::{holdings, links, unclosed};
-use crate::inspect::service::Service;
 use crate::inspect::suggest::{self, Harmless};
-use crate::update;
 use basic_os::host::mounts::Mounts;
 use basic_os::host::names;
-use basic_os::host::process::Process;
 
 /// The counters below begin anew after this time.
 const PERIOD: Duration = Duration::from_secs(10);
 /// A file that stays open causes only the second event.
 const WRITES: MaskFlags = MaskFlags::FAN_CLOSE_WRITE.union(MaskFlags::FAN_MODIFY);
 const HELD_MAX: usize = 512;
-/// Responses wait for a flush. So it reads the kernel's queue only this often, and looks again at only this many files.
-const FLUSH_READS_MAX: usize = 100;
+/// `FIONREAD` counts this many bytes for each event.
+const EVENT_BYTES: u64 = 24;
+/// Responses wait for a flush, so it looks again at only this many files.
 const FLUSH_FILES_MAX: usize = 32;
 /// The directory entries that the searches for hard links may read in one period, and how many they may save up.
 const LINK_BUDGET: usize = 20_000;
@@ -52,14 +54,14 @@ const MOUNT_INTERVAL: Duration = Duration::from_secs(30);
 
 struct Watcher {
     group: Fanotify,
+    /// `None` before Linux 5.9.
+    entries: Option<Entries>,
     agent: BufReader<UnixStream>,
     line: Line,
     scope: Scope,
-    /// The processes that have written in this period, by their ids. `None` is another program's.
-    writers: HashMap<i32, Option<Writer>>,
-    /// The same for those that have started in this period, and in the one before.
-    started: [HashMap<i32, Option<Writer>>; 2],
+    writers: Writers,
     sampling: Sampling,
+    quiet: Quiet,
     has_muted: bool,
     /// The widest [`Report::Unclear`] that has been sent in this period.
     doubt: Option<Doubt>,
@@ -68,7 +70,7 @@ struct Watcher {
     /// When a package manager was last started.
     installed: Option<Instant>,
     held: VecDeque<Held>,
-    /// The file systems that cannot be watched, as last reported.
+    /// What cannot be watched, as last reported.
     refused: Option<Vec<String>>,
 }
 
@@ -80,23 +82,6 @@ struct Line {
     is_raised: bool,
     /// A file has been held since the last flush, or that flush has left one that may yet be renamed.
     has_news: bool,
-}
-
-#[derive(Clone)]
-struct Writer {
-    /// The unit or the program, in words.
-    name: String,
-    kind: WriterKind,
-}
-
-#[derive(Clone, Copy, PartialEq)]
-enum WriterKind {
-    App,
-    /// A process that has exited unidentified, and whose file has the app's owner.
-    Unknown,
-    /// A job or a command of the app, unless the file is a server's.
-    LaunchedByAgent,
-    Deployment,
 }
 
 struct Held {
@@ -114,15 +99,20 @@ struct Held {
 /// Connects to the agent's socket, and reports until that is closed.
 pub(super) fn run(socket: &Path) -> io::Result<()> {
     let agent = UnixStream::connect(socket)?;
-    let flags = InitFlags::FAN_CLASS_NOTIF | InitFlags::FAN_CLOEXEC | InitFlags::FAN_NONBLOCK;
+    // An overflow would lose the app's events among those of any busy program.
+    let flags = InitFlags::FAN_UNLIMITED_QUEUE | InitFlags::FAN_CLOEXEC | InitFlags::FAN_NONBLOCK;
     let opening = EventFFlags::O_RDONLY | EventFFlags::O_LARGEFILE | EventFFlags::O_NONBLOCK;
-    let (group, line) = (Fanotify::init(flags, opening), Line::new()?);
-    match &group {
-        Ok(group) => Signals::send(&agent, &[group.as_fd(), line.agents_end.as_fd()])?,
-        Err(_) => Signals::send(&agent, &[])?,
-    }
-    let outcome = match group {
-        Ok(group) => Watcher::new(group, agent.try_clone()?, line).run(),
+    let watcher = match Fanotify::init(flags, opening) {
+        Ok(group) => Ok(Watcher::new(group, agent.try_clone()?)?),
+        Err(error) => Err(error),
+    };
+    let signals = watcher.iter().flat_map(|watcher| {
+        let line = watcher.line.agents_end.as_fd();
+        [line].into_iter().chain(watcher.groups())
+    });
+    Signals::send(&agent, &Vec::from_iter(signals))?;
+    let outcome = match watcher {
+        Ok(watcher) => watcher.run(),
         Err(error @ (Errno::EPERM | Errno::ENOSYS)) => {
             let cause = format!("this host refuses fanotify ({})", error.desc());
             Err(io::Error::new(io::ErrorKind::Unsupported, cause))
@@ -159,15 +149,16 @@ impl Line {
 }
 
 impl Watcher {
-    fn new(group: Fanotify, agent: UnixStream, line: Line) -> Self {
-        Self {
+    fn new(group: Fanotify, agent: UnixStream) -> io::Result<Self> {
+        Ok(Self {
             group,
+            entries: Entries::open()?,
             agent: BufReader::new(agent),
-            line,
+            line: Line::new()?,
             scope: Scope::default(),
-            writers: HashMap::new(),
-            started: Default::default(),
+            writers: Writers::default(),
             sampling: Sampling::default(),
+            quiet: Quiet::default(),
             has_muted: false,
             doubt: None,
             link_budget: LINK_BUDGET_MAX,
@@ -175,7 +166,12 @@ impl Watcher {
             installed: None,
             held: VecDeque::new(),
             refused: None,
-        }
+        })
+    }
+
+    fn groups(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        let entries = self.entries.iter().map(Entries::descriptor);
+        [self.group.as_fd()].into_iter().chain(entries)
     }
 
     fn run(mut self) -> io::Result<()> {
@@ -199,39 +195,68 @@ impl Watcher {
             let wake = release.map_or(period_end, |release| release.min(period_end));
             let [has_scope, needs_flush, has_events] =
                 self.wait(wake.saturating_duration_since(now))?;
-            if has_scope && !self.receive_scope()? {
-                return Ok(());
+            if has_scope {
+                // The changes before an adoption must not count as covered.
+                self.read_backlog()?;
+                if !self.receive_scope()? {
+                    return Ok(());
+                }
+                mounts_due = now;
             } else if needs_flush {
                 self.flush()?;
             } else if has_events {
-                self.read_events()?;
-                self.line.set(self.line.has_news)?;
+                // The first group tells who has started, so its events come first.
+                self.read_writes()?;
+                self.read_entries()?;
             }
+            self.line.set(self.line.has_news)?;
         }
     }
 
-    /// Returns false if there were none.
-    fn read_events(&mut self) -> io::Result<bool> {
+    /// Handles the events that are queued now, but does not chase later ones.
+    fn read_backlog(&mut self) -> io::Result<()> {
+        let queued = |group| ioctl_fionread(group).map(|bytes| bytes / EVENT_BYTES);
+        let counts = self.groups().map(queued).collect::<Result<Vec<_>, _>>()?;
+        for (mut left, read) in counts
+            .into_iter()
+            .zip([Self::read_writes, Self::read_entries])
+        {
+            while left > 0
+                && let count @ 1.. = read(self)?
+            {
+                left = left.saturating_sub(count as u64);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns how many events it has taken from the queue.
+    fn read_writes(&mut self) -> io::Result<usize> {
         self.line.set(true)?;
         match self.group.read_events() {
-            Ok(events) => events.iter().try_for_each(|event| self.handle(event))?,
-            Err(Errno::EAGAIN) => return Ok(false),
-            Err(Errno::EINTR) => {}
+            Ok(events) => {
+                events.iter().try_for_each(|event| self.handle(event))?;
+                Ok(events.len())
+            }
+            Err(Errno::EAGAIN) => Ok(0),
             // The kernel drops an event whose file it cannot open.
-            Err(_) => self.report_unclear(Doubt::Any)?,
+            Err(_) => self.report_unclear(Doubt::Any).map(|()| 1),
         }
-        Ok(true)
+    }
+
+    /// Like [`Watcher::read_writes`].
+    fn read_entries(&mut self) -> io::Result<usize> {
+        self.line.set(true)?;
+        let events = (self.entries.as_mut()).map_or(Ok(Vec::new()), Entries::read)?;
+        (events.iter()).try_for_each(|event| self.handle_entry(event))?;
+        Ok(events.len())
     }
 
     /// Reports the held files under their present names. They stay held, because another request may not have renamed its
     /// file yet.
     fn flush(&mut self) -> io::Result<()> {
         self.line.own_end.read_exact(&mut [0])?;
-        for _ in 0..FLUSH_READS_MAX {
-            if !self.read_events()? {
-                break;
-            }
-        }
+        self.read_backlog()?;
         let mut all = std::mem::take(&mut self.held);
         let newest = all
             .iter_mut()
@@ -242,7 +267,7 @@ impl Watcher {
         for (_, held) in due {
             let (names, is_linked) = self.names_of(held)?;
             for name in &names {
-                self.report_name(name.clone(), held)?;
+                self.report_held_as(name.clone(), held)?;
             }
             // The search for links is too costly for each flush.
             held.may_be_data = !is_linked && names.iter().any(|name| self.may_be_data(name));
@@ -251,7 +276,8 @@ impl Watcher {
         self.line.has_news = all.iter().any(|held| held.may_be_data);
         self.held = all;
         self.line.set(self.line.has_news)?;
-        send(self.agent.get_ref(), &Report::Flushed)
+        let quiet = self.quiet.durations(Instant::now());
+        send(self.agent.get_ref(), &Report::Flushed { quiet })
     }
 
     /// A temporary file counts, but one in a cache stays there.
@@ -262,20 +288,21 @@ impl Watcher {
             && matches!(suggested, None | Some((_, Harmless::Temporary)))
     }
 
-    /// Waits until the agent's socket, the line or the group is readable, and returns which of them are.
+    /// Waits until the agent's socket, the line or a group is readable, and returns which of them are.
     fn wait(&self, limit: Duration) -> io::Result<[bool; 3]> {
         if !self.agent.buffer().is_empty() {
             return Ok([true, false, false]);
         }
-        let sources = [
-            self.agent.get_ref().as_fd(),
-            self.line.own_end.as_fd(),
-            self.group.as_fd(),
-        ];
-        let mut sources = sources.map(|source| PollFd::new(source, PollFlags::POLLIN));
+        let sockets = [self.agent.get_ref().as_fd(), self.line.own_end.as_fd()];
+        let sources = sockets.into_iter().chain(self.groups());
+        let mut sources = Vec::from_iter(sources.map(|it| PollFd::new(it, PollFlags::POLLIN)));
         let limit = PollTimeout::try_from(limit + Duration::from_millis(1));
         match poll(&mut sources, limit.map_err(io::Error::other)?) {
-            Ok(_) | Err(Errno::EINTR) => Ok(sources.map(|source| source.any() == Some(true))),
+            Ok(_) | Err(Errno::EINTR) => {
+                let is_readable = |source: &PollFd<'_>| source.any() == Some(true);
+                Ok([&sources[..1], &sources[1..2], &sources[2..]]
+                    .map(|it| it.iter().any(is_readable)))
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -287,7 +314,7 @@ impl Watcher {
             return Ok(false);
         }
         self.scope = serde_json::from_str(&line)?;
-        self.writers.clear();
+        self.writers.forget_known();
         self.unmute_all()?;
         Ok(true)
     }
@@ -301,17 +328,33 @@ impl Watcher {
         for point in &points {
             let mark = |mask| self.group.mark(flags, mask, AT_FDCWD, Some(point));
             match mark(WRITES) {
-                // A short program has often exited before its write is read here, so it is identified when it starts.
-                // Linux 4 lacks that event, and then only the file's owner tells.
+                // Linux 4 lacks the event of a start, and then only the file's owner tells whose a short program was.
                 Ok(()) => drop(mark(MaskFlags::FAN_OPEN_EXEC)),
                 Err(Errno::ENOENT) => {}
-                Err(error) => refused.push(format!("{} ({error})", point.display())),
+                Err(error) => refused.push(format!("on {} ({error})", point.display())),
             }
         }
         if refused.len() == points.len() {
-            let message = format!("the kernel refuses to watch {}", refused.join(", "));
+            let message = format!("the kernel refuses to watch writes {}", refused.join(", "));
             return Err(io::Error::new(io::ErrorKind::Unsupported, message));
-        } else if self.refused.as_ref() != Some(&refused) {
+        }
+        if self.scope.adopts {
+            let unmarked = match &mut self.entries {
+                Some(entries) => entries.mark(points),
+                None => points,
+            };
+            let in_words =
+                |point: &PathBuf| format!("renames and deletions on {}", point.display());
+            refused.extend(unmarked.iter().map(in_words));
+            let is_heard = |tree: &&PathBuf| {
+                let is_inside = |point: &PathBuf| point.starts_with(tree) && point != *tree;
+                !self.mount_points.iter().any(is_inside)
+                    && self.entries.as_ref().is_some_and(|it| it.hears(tree))
+            };
+            let heard = self.scope.covered.iter().filter(is_heard).cloned();
+            self.quiet.set_directories(heard.collect(), Instant::now());
+        }
+        if self.refused.as_ref() != Some(&refused) {
             self.refused = Some(refused.clone());
             send(self.agent.get_ref(), &Report::Watching { refused })?;
         }
@@ -319,9 +362,8 @@ impl Watcher {
     }
 
     fn begin_period(&mut self) -> io::Result<()> {
-        self.writers.clear();
-        self.started.swap(0, 1);
-        self.started[0].clear();
+        self.writers.begin_period();
+        self.entries.iter_mut().for_each(Entries::begin_period);
         self.doubt = None;
         self.link_budget = (self.link_budget + LINK_BUDGET).min(LINK_BUDGET_MAX);
         self.unmute_all()
@@ -335,18 +377,17 @@ impl Watcher {
             self.group
                 .mark(flush, MaskFlags::empty(), AT_FDCWD, Some("/"))?;
         }
+        self.entries.iter_mut().try_for_each(Entries::unmute_all)?;
+        self.quiet.note_unmuted(Instant::now());
         Ok(())
     }
 
     fn handle(&mut self, event: &FanotifyEvent) -> io::Result<()> {
         let Some(descriptor) = event.fd() else {
-            return send(self.agent.get_ref(), &Report::Missed);
+            return Err(io::Error::other("the kernel has lost events"));
         };
         if event.mask().contains(MaskFlags::FAN_OPEN_EXEC) {
-            self.writers.remove(&event.pid());
-            let process = Process::of(event.pid().cast_unsigned());
-            let writer = process.and_then(|process| writer_of(&process, &self.scope));
-            self.started[0].extend(writer.map(|writer| (event.pid(), writer)));
+            self.writers.note_start(event.pid(), &self.scope);
             let is_installer =
                 |program: PathBuf| PACKAGE_MANAGERS.contains(&names::file_name(&program));
             if self.scope.has_root && path_of(descriptor).is_ok_and(is_installer) {
@@ -372,7 +413,7 @@ impl Watcher {
         if !is_closed {
             return self.handle_unclosed(event.pid(), &path);
         }
-        let writer = self.identify(event.pid());
+        let writer = self.writers.identify(event.pid(), &self.scope);
         self.charge(&path, matches!(writer, Some(Some(_))));
         let is_deployment = matches!(&writer, Some(Some(it)) if it.kind == WriterKind::Deployment);
         let is_foreign = matches!(writer, Some(None));
@@ -417,7 +458,7 @@ impl Watcher {
         if self.scope.covers(path) {
             self.charge(path, false);
         } else if let Some(data) = unclosed::data_of(path)
-            && let Some(Some(writer)) = self.identify(pid)
+            && let Some(Some(writer)) = self.writers.identify(pid, &self.scope)
             && writer.kind != WriterKind::Deployment
             && !self.scope.covers(data)
             && let descriptors = PathBuf::from(format!("/proc/{pid}/fd"))
@@ -427,6 +468,41 @@ impl Watcher {
             return self.hold(file, &metadata, data, writer);
         }
         Ok(())
+    }
+
+    /// Only an identified process of the app causes an adoption, because an operator removes files of the app's account too.
+    fn handle_entry(&mut self, event: &Event) -> io::Result<()> {
+        if self.writers.is_bystander(event.pid, &self.scope) {
+            return Ok(());
+        }
+        let Some((path, owner)) = self.entries.as_ref().and_then(|it| it.resolve(event)) else {
+            return Ok(());
+        };
+        self.quiet.note_change(&path, Instant::now());
+        let writer = self.writers.identify(event.pid, &self.scope).flatten();
+        let entries = self.entries.as_mut();
+        if let Some(muted) = entries.and_then(|it| it.charge(&path, writer.is_some(), &self.scope))
+        {
+            self.quiet.note_muted(muted);
+        }
+        let writer =
+            writer.filter(|it| it.kind != WriterKind::Deployment && !self.is_servers(it, owner));
+        let (Some(writer), Some(entries)) = (writer, &mut self.entries) else {
+            return Ok(());
+        };
+        match entries.judge(event, &path, &self.scope) {
+            Some(Change::Arrived) => {
+                self.report_name(path, &writer, Duration::ZERO, SystemTime::now())
+            }
+            Some(Change::Unlisted { is_directory }) => {
+                let change = Unlisted {
+                    is_directory: is_directory || path.to_str().is_none(),
+                    path: as_text(&path).to_owned(),
+                };
+                send(self.agent.get_ref(), &Report::Unlisted(change))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Whether a database server or Redis has written the file of this owner.
@@ -484,30 +560,6 @@ impl Watcher {
         self.has_muted |= self.group.mark(flags, mask, AT_FDCWD, Some(path)).is_ok();
     }
 
-    /// The inner `None` is another program's process, and the outer one a process of which nothing is known.
-    fn identify(&mut self, pid: i32) -> Option<Option<Writer>> {
-        // The kernel gives 0 for a process outside this host's namespace.
-        if pid == 0 {
-            return Some(None);
-        } else if let Some(known) = self.writers.get(&pid) {
-            return Some(known.clone());
-        }
-        let running = Process::of(pid.cast_unsigned()).and_then(|process| {
-            let writer = writer_of(&process, &self.scope)?;
-            Some(writer.filter(|writer| {
-                writer.kind != WriterKind::LaunchedByAgent || !is_agents_own(&process)
-            }))
-        });
-        let writer = running.or_else(|| {
-            self.started
-                .iter()
-                .find_map(|writers| writers.get(&pid))
-                .cloned()
-        })?;
-        self.writers.insert(pid, writer.clone());
-        Some(writer)
-    }
-
     fn report_unclear(&mut self, doubt: Doubt) -> io::Result<()> {
         if self.doubt >= Some(doubt) {
             return Ok(());
@@ -533,7 +585,7 @@ impl Watcher {
         let (names, _) = self.names_of(held)?;
         names
             .into_iter()
-            .try_for_each(|name| self.report_name(name, held))
+            .try_for_each(|name| self.report_held_as(name, held))
     }
 
     /// The present names of a file, and whether it has hard links.
@@ -555,11 +607,22 @@ impl Watcher {
         Ok((names, has_other_names))
     }
 
-    fn report_name(&mut self, file: PathBuf, held: &Held) -> io::Result<()> {
-        let writer = &held.writer;
+    fn report_held_as(&mut self, file: PathBuf, held: &Held) -> io::Result<()> {
+        if held.reported.contains(&file) {
+            return Ok(());
+        }
+        self.report_name(file, &held.writer, held.since.elapsed(), held.changed)
+    }
+
+    fn report_name(
+        &mut self,
+        file: PathBuf,
+        writer: &Writer,
+        age: Duration,
+        changed: SystemTime,
+    ) -> io::Result<()> {
         let is_deployment = writer.kind == WriterKind::Deployment;
         if self.scope.covers(&file) != is_deployment
-            || held.reported.contains(&file)
             || !self.sampling.admits_report(&file, &self.scope)
         {
             return Ok(());
@@ -569,49 +632,11 @@ impl Watcher {
             by: writer.name.clone(),
             is_deployment,
             is_guessed: writer.kind == WriterKind::Unknown,
-            time: SystemTime::now() - held.since.elapsed(),
-            changed: held.changed,
+            time: SystemTime::now() - age,
+            changed,
         };
         send(self.agent.get_ref(), &Report::Write(write))
     }
-}
-
-/// The inner `None` is another program's process, and the outer one a process that has exited meanwhile.
-fn writer_of(process: &Process, scope: &Scope) -> Option<Option<Writer>> {
-    let writer = |name: &str, kind| {
-        Some(Writer {
-            name: name.to_owned(),
-            kind,
-        })
-    };
-    let is_listed = |process: &Process| scope.processes.contains(&process.pid);
-    let is_accounts = |process: &Process| {
-        process
-            .user()
-            .is_some_and(|user| scope.users.contains(&user))
-    };
-    Some(match process.unit() {
-        Some(unit) if unit == update::UNIT => writer(&unit, WriterKind::Deployment),
-        Some(unit) if scope.units.contains(&unit) => writer(&unit, WriterKind::App),
-        Some(unit) if scope.schedulers.contains(&unit) && is_accounts(process) => {
-            writer(&unit, WriterKind::App)
-        }
-        Some(unit) if unit == scope.agent_unit => {
-            writer("a command or a job of the app", WriterKind::LaunchedByAgent)
-        }
-        None if !process.is_alive() => return None,
-        _ if scope.processes.is_empty() => None,
-        _ if is_listed(process) || process.ancestors().any(|ancestor| is_listed(&ancestor)) => {
-            writer(&process.name, WriterKind::App)
-        }
-        _ => None,
-    })
-}
-
-/// Whether it is the agent, a helper that the agent has started as /proc/self/exe, or a server. A process that is just
-/// starting still has its parent's name.
-fn is_agents_own(process: &Process) -> bool {
-    matches!(&*process.name, "basic-agent" | "exe") || Service::of_program(&process.name).is_some()
 }
 
 fn change_time(metadata: &fs::Metadata) -> SystemTime {
@@ -623,8 +648,4 @@ fn change_time(metadata: &fs::Metadata) -> SystemTime {
 /// For a result of [`path_of`].
 fn is_unlinked(path: &Path) -> bool {
     path.as_os_str().as_encoded_bytes().ends_with(b" (deleted)")
-}
-
-fn path_of(descriptor: BorrowedFd<'_>) -> io::Result<PathBuf> {
-    fs::read_link(format!("/proc/self/fd/{}", descriptor.as_raw_fd()))
 }

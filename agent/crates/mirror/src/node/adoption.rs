@@ -24,9 +24,9 @@ use tracing::warn;
 
 use super::Mirror;
 use super::report::{self, Role};
-use crate::error::{Result, about};
-use crate::inventory::Obstacle;
-use crate::snapshot;
+use crate::error::{Error, Result, about};
+use crate::inventory::{Obstacle, Unlisted};
+use crate::snapshot::{self, Blob, Index, Scope};
 use crate::{WAIT_INTERVAL, blocking};
 
 /// The mirror has programs check root's files there, and reloads them.
@@ -42,9 +42,9 @@ impl Mirror {
             && self.has_whole_server()
     }
 
-    /// Whether this node decides that now. It needs the scope of a scan.
+    /// Whether this node decides that now.
     pub(crate) fn decides_adoptions(&self) -> bool {
-        self.adopts() && self.role() == Role::Writer && self.scope.lock().is_whole()
+        self.adopts() && self.role() == Role::Writer
     }
 
     pub(crate) fn adopted(&self) -> Vec<AdoptedPath> {
@@ -69,6 +69,35 @@ impl Mirror {
             outcome.map_err(about(path))
         });
         adopting.map_err(|error| Obstacle::Failure(error.to_string()))
+    }
+
+    /// Tells the adopted paths what the app has done before their adoption. `gone` is from [`Mirror::removed_files`]. It blocks.
+    pub(crate) fn note_unlisted(&self, change: &Unlisted, gone: &[PathBuf]) -> Result<()> {
+        let Unlisted { path, is_directory } = change;
+        let Some(directories) = &self.parts.directories else {
+            return Ok(());
+        };
+        let removed = if *is_directory {
+            Vec::from_iter(gone.iter().filter(|file| file.starts_with(path)).cloned())
+        } else {
+            vec![path.clone()]
+        };
+        if path.is_dir() {
+            directories.note_moved_in(path);
+        }
+        directories.note_removed(&removed).map_err(about(path))
+    }
+
+    /// The files in these trees that this host's snapshot has, and its disk no longer. It blocks.
+    pub(crate) fn removed_files(&self, trees: &BTreeSet<&Path>) -> Result<Vec<PathBuf>> {
+        if trees.is_empty() {
+            return Ok(Vec::new());
+        }
+        let is_removed = |path: &Path| {
+            path.ancestors().any(|above| trees.contains(above))
+                && matches!(paths::if_present(path.symlink_metadata()), Ok(None))
+        };
+        Index::files_of(&self.store, self.own_index()?, is_removed)
     }
 
     /// Gives a path back to the mirror, on all nodes. It blocks.
@@ -204,8 +233,25 @@ impl Mirror {
         outcome
     }
 
+    fn own_index(&self) -> Result<Blob> {
+        let own = self.own.borrow();
+        own.head
+            .as_ref()
+            .map(|head| head.index)
+            .ok_or(Error::NoSnapshot)
+    }
+
+    /// The scope of the last scan. An agent that has only just started takes that of its snapshot. It blocks.
+    fn whole_scope(&self) -> Result<Arc<Scope>> {
+        let scanned = self.scope.lock().clone();
+        if scanned.is_whole() {
+            return Ok(scanned);
+        }
+        Ok(Arc::new(Index::scope_of(&self.store, self.own_index()?)?))
+    }
+
     fn examine(&self, path: &Path) -> Result<AdoptedPath, Obstacle> {
-        let scope = self.scope.lock().clone();
+        let scope = (self.whole_scope()).map_err(|error| Obstacle::Failure(error.to_string()))?;
         let dismissed = self.parts.settings.borrow().config.dismissed_paths();
         let mounts = Mounts::read().map_err(|error| Obstacle::Failure(error.to_string()))?;
         // These are other stores, and file systems that are not the server's or that a rename cannot reach.

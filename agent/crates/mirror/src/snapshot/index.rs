@@ -64,6 +64,21 @@ impl Index {
         Ok(Self::open(store, blob)?.0)
     }
 
+    /// The files and links of a stored index that satisfy `is_wanted`.
+    pub(crate) fn files_of(
+        store: &Store,
+        blob: Blob,
+        is_wanted: impl Fn(&Path) -> bool,
+    ) -> Result<Vec<PathBuf>> {
+        let wanted = |(path, entry): (PathBuf, Entry)| {
+            (!entry.is_directory() && is_wanted(&path)).then_some(path)
+        };
+        let lines = Self::open(store, blob)?.1;
+        lines
+            .filter_map(|line| line.map(wanted).transpose())
+            .collect()
+    }
+
     /// The contents of a stored index's files, images and packages.
     pub fn blobs_of(store: &Store, blob: Blob) -> Result<BTreeSet<Blob>> {
         let (scope, lines) = Self::open(store, blob)?;

@@ -1,0 +1,143 @@
+//! Tells the watcher whose process has caused an event.
+
+use std::collections::HashMap;
+
+use basic_os::host::process::Process;
+
+use super::protocol::Scope;
+use crate::inspect::service::Service;
+use crate::update;
+
+#[derive(Default)]
+pub(super) struct Writers {
+    /// The processes that have written in this period, by their ids. `None` is another program's.
+    known: HashMap<i32, Option<Writer>>,
+    /// The same for those that have started in this period, and in the one before.
+    started: [HashMap<i32, Option<Writer>>; 2],
+    /// Whether a process is a person's command or the agent, in the same two periods.
+    bystanders: [HashMap<i32, bool>; 2],
+}
+
+#[derive(Clone)]
+pub(super) struct Writer {
+    /// The unit or the program, in words.
+    pub(super) name: String,
+    pub(super) kind: WriterKind,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum WriterKind {
+    App,
+    /// A process that has exited unidentified, and whose file has the app's owner.
+    Unknown,
+    /// A job or a command of the app, unless the file is a server's.
+    LaunchedByAgent,
+    Deployment,
+}
+
+impl Writers {
+    pub(super) fn begin_period(&mut self) {
+        self.known.clear();
+        self.started.swap(0, 1);
+        self.started[0].clear();
+        self.bystanders.swap(0, 1);
+        self.bystanders[0].clear();
+    }
+
+    /// Call this when the scope has changed.
+    pub(super) fn forget_known(&mut self) {
+        self.known.clear();
+    }
+
+    /// A short program has often exited before its events are read, so it is identified when it starts.
+    pub(super) fn note_start(&mut self, pid: i32, scope: &Scope) {
+        self.known.remove(&pid);
+        let process = Process::of(pid.cast_unsigned());
+        let writer = process.as_ref().and_then(|it| writer_of(it, scope));
+        // A process that the agent has just started still has the agent's name.
+        let is_person = matches!(writer, Some(None)) && process.is_some_and(|it| is_persons(&it));
+        self.bystanders[0].insert(pid, is_person);
+        self.started[0].extend(writer.map(|writer| (pid, writer)));
+    }
+
+    /// Whether a process certainly serves no request: it is a person's command, or the agent itself.
+    pub(super) fn is_bystander(&mut self, pid: i32, scope: &Scope) -> bool {
+        if let Some(known) = self.bystanders.iter().find_map(|period| period.get(&pid)) {
+            return *known;
+        }
+        let is_bystander = matches!(self.identify(pid, scope), Some(None))
+            && Process::of(pid.cast_unsigned())
+                .is_some_and(|process| is_persons(&process) || process.name == "basic-agent");
+        self.bystanders[0].insert(pid, is_bystander);
+        is_bystander
+    }
+
+    /// The inner `None` is another program's process, and the outer one a process of which nothing is known.
+    pub(super) fn identify(&mut self, pid: i32, scope: &Scope) -> Option<Option<Writer>> {
+        // The kernel gives 0 for a process outside this host's namespace.
+        if pid == 0 {
+            return Some(None);
+        } else if let Some(known) = self.known.get(&pid) {
+            return Some(known.clone());
+        }
+        let running = Process::of(pid.cast_unsigned()).and_then(|process| {
+            let writer = writer_of(&process, scope)?;
+            Some(writer.filter(|writer| {
+                writer.kind != WriterKind::LaunchedByAgent || !is_agents_own(&process)
+            }))
+        });
+        let writer = running.or_else(|| {
+            self.started
+                .iter()
+                .find_map(|writers| writers.get(&pid))
+                .cloned()
+        })?;
+        self.known.insert(pid, writer.clone());
+        Some(writer)
+    }
+}
+
+/// The inner `None` is another program's process, and the outer one a process that has exited meanwhile.
+fn writer_of(process: &Process, scope: &Scope) -> Option<Option<Writer>> {
+    let writer = |name: &str, kind| {
+        Some(Writer {
+            name: name.to_owned(),
+            kind,
+        })
+    };
+    let is_listed = |process: &Process| scope.processes.contains(&process.pid);
+    let is_accounts = |process: &Process| {
+        process
+            .user()
+            .is_some_and(|user| scope.users.contains(&user))
+    };
+    Some(match process.unit() {
+        Some(unit) if unit == update::UNIT => writer(&unit, WriterKind::Deployment),
+        Some(unit) if scope.units.contains(&unit) => writer(&unit, WriterKind::App),
+        Some(unit) if scope.schedulers.contains(&unit) && is_accounts(process) => {
+            writer(&unit, WriterKind::App)
+        }
+        Some(unit) if unit == scope.agent_unit => {
+            writer("a command or a job of the app", WriterKind::LaunchedByAgent)
+        }
+        None if !process.is_alive() => return None,
+        _ if scope.processes.is_empty() => None,
+        _ if is_listed(process) || process.ancestors().any(|ancestor| is_listed(&ancestor)) => {
+            writer(&process.name, WriterKind::App)
+        }
+        _ => None,
+    })
+}
+
+/// Whether it runs in a login session, and neither in a service nor in a container. Without PAM, a session stays in sshd's unit.
+fn is_persons(process: &Process) -> bool {
+    process.unit().is_none_or(|unit| unit == "ssh.service")
+        && !process.has_other_namespace("mnt")
+        && process.is_alive()
+}
+
+/// Whether it is the agent, a helper that the agent has started as /proc/self/exe, or a server. A process that is just
+/// starting still has its parent's name.
+fn is_agents_own(process: &Process) -> bool {
+    matches!(&*process.name, "basic-agent" | "exe") || Service::of_program(&process.name).is_some()
+}
