@@ -67,9 +67,9 @@ WantedBy=multi-user.target
 # Each directory below /data gets one kind of change as its first.
 OLD_FILES = """mkdir -p /data; cd /data; places="purged/album moved/from renamed single linked"
     install -d -o shop purged moved $places /srv/shop/plugins /srv/shop/plugins/old
-    for place in $places /srv/shop/plugins/old; do install -o shop /etc/passwd $place/old; done
-    install -o shop /etc/passwd /srv/shop/plugins/old/main.py
-    install -o shop /etc/passwd /srv/shop/install.flag"""
+    for place in $places /srv/shop/plugins/old; do cp /etc/passwd $place/old; done
+    cp /etc/passwd /srv/shop/plugins/old/main.py
+    cp /etc/passwd /srv/shop/install.flag"""
 HAS_OLD_FILES = "cat /data/linked/old /srv/shop/plugins/old/main.py /srv/shop/install.flag"
 READ_NOTES = """import json, sqlite3, sys
 database = sqlite3.connect(sys.argv[1])

@@ -134,7 +134,7 @@ def test_an_override_of_the_vote_also_moves_the_sqlite_files_beside_a_server(hos
 
 
 def test_a_first_write_is_never_acknowledged_unwatched(hosts):
-    first, second = everything = hosts(2)
+    first, second, _ = everything = hosts(3)
     scribe.install(first)
     scribe.cluster(everything)
     first.sh("install -d -o shop /data/flooded /data/missed /data/later; mkdir /var/tmp/flood")
@@ -157,7 +157,8 @@ def test_a_first_write_is_never_acknowledged_unwatched(hosts):
     assert wait(scribe.store, first, "/data/later/1", "kept")
     assert second.sh("cat /data/later/1") == "kept"
 
-    first.sh("systemctl mask --runtime basic-agent-watch; pkill -KILL -f 'exe watch-write[s]'")
+    # No further watcher can be started.
+    first.sh("mv /usr/bin/systemd-run /run; systemctl kill --signal=KILL basic-agent-watch")
     line = f"can lose the data in newly written paths on {first.name}"
     wait(lambda: line in second.sh("basic-agent status").splitlines()[0])
     assert scribe.store(first, "/data/later/2", "kept")

@@ -23,6 +23,10 @@ ExecStartPost=sh -c "until ls -l /proc/$MAINPID/fd | grep -q wal; do sleep 0.1; 
 NIGHTLY_TIMER = "[Timer]\nOnCalendar=2099-01-01\n[Install]\nWantedBy=timers.target\n"
 
 
+def assert_adopted(host, paths):
+    assert scribe.adopted(host) == paths
+
+
 def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts):
     first, *others = everything = hosts(3)
     scribe.install(first)
@@ -45,7 +49,7 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
     for file in [*WRITTEN, "/srv/shop/plugin.py"]:
         scribe.store(first, file, "first")
     for host in everything:
-        wait(lambda host=host: scribe.adopted(host) == set(WRITTEN.values()))
+        wait(assert_adopted, host, set(WRITTEN.values()))
     for file in WRITTEN:
         wait(scribe.store, first, file, "second")
     for host in others:

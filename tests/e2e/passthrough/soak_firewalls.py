@@ -104,6 +104,9 @@ def test_a_firewall_keeps_its_effect(site_behind, name):
     site.assert_same_responses()
 
     site.assert_ban_holds(firewall.ban, firewall.unban)
+    first.sh("ipset create f2b hash:ip timeout 600")
+    first.sh("iptables -I INPUT -m set --match-set f2b src -j REJECT")
+    site.assert_ban_holds(f"ipset add f2b {STRANGER}", f"ipset del f2b {STRANGER}")
     # This is fail2ban's rule. Only the writer's log has the client, so only that host gets it.
     first.sh(f"iptables -I INPUT -p tcp --dport 443 -s {STRANGER} -j REJECT")
     for host in site.hosts:

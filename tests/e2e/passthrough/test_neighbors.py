@@ -1,5 +1,6 @@
 """The site works beside a host's other rules, and no visitor gets around the agent."""
 
+import re
 from pathlib import Path
 
 from harness.steps.systemd import wait_writer
@@ -48,6 +49,13 @@ def send(site, host, source=STRANGER):
     return site.visitors.send(host, Request("/headers", source=source), timeout=5)
 
 
+def closed_lifetimes(site, writer):
+    """Makes a visit. Returns for how many seconds the kernel still tracks those that are over."""
+    send(site, writer, VPN)
+    found = re.findall(rf"(\d+) TIME_WAIT src={VPN} ", writer.sh("cat /proc/net/nf_conntrack"))
+    return [int(seconds) for seconds in found] or False
+
+
 def test_visitors_get_through_beside_a_vpn_and_never_around_the_agent(site_behind):
     site = site_behind(SIMPLE_NGINX, 2)
     first, second = site.hosts
@@ -57,7 +65,10 @@ def test_visitors_get_through_beside_a_vpn_and_never_around_the_agent(site_behin
     # A set-up that would shut the visitors out undoes itself.
     plain_rules = kernel_rules(first)
     first.sh(f"ip rule add {FOREIGN_RULE}")
-    assert "not to a visitor from another address" in first.sh(site.init_command(), code=1)
+    refusal = first.sh(site.init_command(), code=1)
+    assert "not to a visitor from another address" in refusal
+    assert re.findall(r"routing rule `(\d+): from all fwmark 0x9400 blackhole", refusal) == ["1"]
+    assert refusal.count("cause:") == 1
     first.sh(f"ip rule delete {FOREIGN_RULE}")
     assert kernel_rules(first) == plain_rules
 
@@ -74,6 +85,9 @@ def test_visitors_get_through_beside_a_vpn_and_never_around_the_agent(site_behin
         for _ in range(20):
             assert host.address in host.sh(LOCAL.format(host.address))
         assert host.sh("ip rule show protocol kernel").count("lookup 9400") == 2
+
+    # Closed connections must not fill a small host's table.
+    assert max(wait(closed_lifetimes, site, first)) <= 10
 
     # An allow list on the writer holds at the standby.
     hook = "type filter hook input priority 0"

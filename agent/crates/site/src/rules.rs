@@ -7,6 +7,9 @@
 //! That second connection passes the host's other rules once more, on the interface `lo`, where they do not expect it. The
 //! table keeps them from dropping it as forged, from changing its source, and from exempting it from connection tracking.
 //!
+//! The table makes the kernel track all connections, also on a host without a firewall. A small host has room for only a
+//! few thousand, so the site's closed connections and those on `lo` are forgotten early.
+//!
 //! Everything here needs `CAP_NET_ADMIN`, and blocks.
 
 use std::collections::BTreeSet;
@@ -30,6 +33,8 @@ const MARK: &str = "0x9400";
 const ARRIVED_MARK: &str = "0x9401";
 const REFUSED_MARK: &str = "0x9402";
 const ROUTES: &str = "9400";
+/// How long connection tracking keeps a closed connection. The kernel's default is 120.
+const CLOSED_SECONDS: u32 = 10;
 /// They come before the rules of a VPN or of a second interface, which would send the responses to the visitor. With
 /// `src_valid_mark`, the kernel looks a response's source up with its mark, as if from `lo`, and drops it if that is local.
 const ROUTING_RULES: [[&str; 8]; 3] = [
@@ -190,11 +195,17 @@ impl Rules {
             &self.ipv4,
             track,
         );
+        let forget_early = r#"ct timeout set "brief""#;
+        let visits = rule("ct state new tcp dport", &self.ipv4, forget_early);
         let inner = format!("iif lo ct mark {MARK} ct direction original");
         format!(
             "table inet {TABLE}
             delete table inet {TABLE}
             table inet {TABLE} {{
+                ct timeout brief {{
+                    protocol tcp;
+                    policy = {{ time_wait: {CLOSED_SECONDS} }};
+                }}
                 chain hide_private_source {{
                     type filter hook prerouting priority -500;
                     {inner} ct original ip saddr {PRIVATE_IPV4} ip saddr set ct original ip daddr
@@ -208,6 +219,7 @@ impl Rules {
                     iif lo ip ttl {TTL} accept
                     iif lo ip6 hoplimit {TTL} accept
                     fib daddr type != local accept
+                    {visits}
                     {diversions}
                     {udp}
                 }}
@@ -224,6 +236,7 @@ impl Rules {
                 }}
                 chain responses {{
                     type route hook output priority -150;
+                    oif lo ct state new meta l4proto tcp {forget_early}
                     ct state new tcp sport < {SOURCE_PORTS_END} fib saddr type != local ct mark set {MARK}
                     ct mark {MARK} ct direction reply meta mark set {MARK}
                 }}
@@ -261,6 +274,23 @@ pub fn remove() -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// The host's own routing rules that come before the agent's, as `ip rule` shows them.
+pub fn earlier_routing_rules() -> io::Result<Vec<String>> {
+    let priority = |text: &str| text.parse::<u32>().ok();
+    let last = ROUTING_RULES
+        .iter()
+        .filter_map(|rule| priority(rule[1]))
+        .max();
+    let listed = run("ip", &["-4", "-details", "rule", "show"])?;
+    let earlier = listed.lines().filter_map(|line| {
+        let (number, rule) = line.split_once(':')?;
+        let is_foreign = !rule.trim_end().ends_with("proto kernel");
+        (is_foreign && Some(priority(number)?) <= last)
+            .then(|| format!("{number}: {}", rule.trim()))
+    });
+    Ok(earlier.collect())
 }
 
 /// Whether the loopback interface has IPv6. A host without it gets no such visitors.

@@ -9,6 +9,7 @@ use basic_agent_cluster::os::addresses;
 use basic_agent_cluster::settings::observe_tls;
 use basic_agent_config::Config;
 use basic_agent_site::ports::transparent;
+use basic_agent_site::{helper, rules};
 use basic_balancer::Stream;
 use basic_balancer::get::Get;
 use serde::{Deserialize, Serialize};
@@ -144,13 +145,35 @@ impl Visit {
         let connecting = transparent::visit(stranger, self.address);
         match request_over(connecting, &self.name, self.before.certificate.is_some())? {
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(Error::Failed(format!(
-                "port {} responds to this host, but not to a visitor from another address\n  next: {}",
+                "port {} responds to this host, but not to a visitor from another address{}\n  next: {}",
                 self.address.port(),
+                suspects(self.address.port()),
                 transparent::PATH_ADVICE
             ))),
             _ => Ok(()),
         }
     }
+}
+
+/// A line for each rule of the host that may be in a visitor's way.
+fn suspects(port: u16) -> String {
+    let listing = || {
+        let routing = rules::earlier_routing_rules()?.into_iter();
+        let routing =
+            routing.map(|rule| format!("the routing rule `{rule}` comes before the agent's"));
+        let chains = helper::firewall()?
+            .chains_against_loopback(port)
+            .into_iter();
+        let chains =
+            chains.map(|chain| format!("the firewall's chain {chain} may drop its packets on lo"));
+        io::Result::Ok(Vec::from_iter(routing.chain(chains)))
+    };
+    let causes = listing()
+        .unwrap_or_else(|error| vec![format!("the host's rules cannot be listed: {error}")]);
+    causes
+        .iter()
+        .map(|cause| format!("\n  cause: {cause}"))
+        .collect()
 }
 
 /// The inner error is that of the connection or of its handshake.

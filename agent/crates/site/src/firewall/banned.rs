@@ -81,7 +81,8 @@ impl Firewall {
                 outward: &self.outward,
                 client: named,
             };
-            self.outcomes(&packet).any(|outcomes| !outcomes.accepts)
+            self.outcomes(&packet)
+                .any(|(_, outcomes)| !outcomes.accepts)
         };
         is_dropped(Some(client)) && is_dropped(None) == like_stranger
     }

@@ -2,10 +2,15 @@
 
 use std::ops::RangeInclusive;
 
+use super::ipsets::Sets;
 use super::{Family, Hook, Rule, Table, Test, Verdict};
 use crate::bans::{AddressSet, parse_range};
 
-pub(super) fn parse(text: &str, family: Family) -> Table {
+pub(super) fn names_set(text: &str) -> bool {
+    text.split_whitespace().any(|word| word == "--match-set")
+}
+
+pub(super) fn parse(text: &str, family: Family, sets: &Sets) -> Table {
     let mut table = Table {
         family: Some(family),
         ..Table::default()
@@ -24,7 +29,7 @@ pub(super) fn parse(text: &str, family: Family) -> Table {
                 .entry(name.to_owned())
                 .or_default()
                 .rules
-                .extend(rule(options)),
+                .extend(rule(options, sets)),
             [header, policy, ..] if header.starts_with(':') => {
                 let chain = table.chains.entry(header[1..].to_owned()).or_default();
                 chain.drops_by_default = policy == "DROP";
@@ -42,7 +47,7 @@ pub(super) fn parse(text: &str, family: Family) -> Table {
 }
 
 /// `None` for a rule without a target.
-fn rule(words: &[&str]) -> Option<Rule> {
+fn rule(words: &[&str], sets: &Sets) -> Option<Rule> {
     let mut tests = Vec::new();
     for (index, option) in words
         .iter()
@@ -58,7 +63,8 @@ fn rule(words: &[&str]) -> Option<Rule> {
             ("-g", chain) => Verdict::Goto(chain.to_owned()),
             (_, value) => {
                 tests.push(
-                    test(option, value, argument(2)).negated_if(words[..index].ends_with(&["!"])),
+                    test(option, value, argument(2), sets)
+                        .negated_if(words[..index].ends_with(&["!"])),
                 );
                 continue;
             }
@@ -68,7 +74,7 @@ fn rule(words: &[&str]) -> Option<Rule> {
     None
 }
 
-fn test(option: &str, value: &str, second: &str) -> Test {
+fn test(option: &str, value: &str, second: &str, sets: &Sets) -> Test {
     let has = |wanted| value.split(',').any(|item| item == wanted);
     match option {
         "-p" => Test::Fixed(matches!(value, "tcp" | "6" | "all")),
@@ -78,7 +84,7 @@ fn test(option: &str, value: &str, second: &str) -> Test {
         "-s" | "--src-range" | "--mac-source" => {
             Test::Client(parse_range(value).map(|range| AddressSet::from_iter([range])))
         }
-        "--match-set" if second == "src" => Test::Client(None),
+        "--match-set" if second == "src" => Test::Client(sets.get(value).cloned()),
         "-d" if value.starts_with("127.") || value == "::1/128" => Test::Fixed(false),
         "--state" | "--ctstate" => Test::Fixed(has("NEW")),
         "--ctdir" => Test::Fixed(value == "ORIGINAL"),

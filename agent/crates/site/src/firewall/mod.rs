@@ -5,6 +5,7 @@
 //! rule is not understood, both of its branches are followed, so a doubt counts as a limit.
 
 mod banned;
+mod ipsets;
 mod iptables;
 mod nftables;
 #[cfg(test)]
@@ -42,6 +43,8 @@ const INNER_INTERFACES: [&str; 9] = [
 pub struct Listings {
     nftables: Option<String>,
     iptables: Vec<(Family, String)>,
+    /// `None` unless a rule of `iptables` names a set.
+    ipsets: Option<ipsets::Sets>,
     /// The interfaces that have a default route.
     outward: Vec<String>,
 }
@@ -56,6 +59,8 @@ pub enum Family {
 pub struct Firewall {
     tables: Vec<Table>,
     outward: Vec<String>,
+    /// It has an ipset, or elements that expire. The kernel announces no change of those.
+    pub(crate) changes_silently: bool,
 }
 
 #[derive(Debug, Default)]
@@ -157,6 +162,9 @@ impl Listings {
                 );
             }
         }
+        if (listings.iptables.iter()).any(|(_, text)| iptables::names_set(text)) {
+            listings.ipsets = list("ipset", &["save"])?.map(|text| ipsets::parse(&text));
+        }
         for route in fs::read_to_string("/proc/net/route")?.lines() {
             if let [interface, "00000000", ..] = Vec::from_iter(route.split_whitespace())[..] {
                 listings.outward.push(interface.to_owned());
@@ -176,12 +184,11 @@ pub fn locate(program: &str) -> Option<String> {
 
 impl Firewall {
     pub fn of(listings: &Listings) -> io::Result<Self> {
-        let mut tables = Vec::from_iter(
-            listings
-                .iptables
-                .iter()
-                .map(|(family, text)| iptables::parse(text, *family)),
-        );
+        let sets = listings.ipsets.clone().unwrap_or_default();
+        let of_iptables = listings.iptables.iter();
+        let mut tables =
+            Vec::from_iter(of_iptables.map(|(family, text)| iptables::parse(text, *family, &sets)));
+        let mut changes_silently = listings.ipsets.is_some();
         if let Some(json) = &listings.nftables {
             // nftables also lists the tables of `iptables`, without the meaning of their extensions.
             let is_known = |family| {
@@ -190,11 +197,14 @@ impl Firewall {
                         && table.chains.values().any(|chain| !chain.rules.is_empty())
                 })
             };
-            tables.extend(nftables::parse(json, is_known)?);
+            let document = serde_json::from_str(json)?;
+            changes_silently |= nftables::has_expiring_element(&document);
+            tables.extend(nftables::parse(&document, is_known));
         }
         Ok(Self {
             tables,
             outward: listings.outward.clone(),
+            changes_silently,
         })
     }
 
@@ -222,12 +232,28 @@ impl Firewall {
         })
     }
 
+    /// The chains that may drop the agent's connection to a port, which arrives on `lo` from a visitor's address.
+    pub fn chains_against_loopback(&self, port: u16) -> Vec<String> {
+        let packet = Packet {
+            hook: Hook::Input,
+            family: Family::V4,
+            port,
+            published: port,
+            client: None,
+            outward: &["lo".to_owned()],
+        };
+        let dropping = self
+            .outcomes(&packet)
+            .filter(|(_, outcomes)| outcomes.drops);
+        dropping.map(|(name, _)| name.to_owned()).collect()
+    }
+
     fn may_drop(&self, packet: &Packet<'_>) -> bool {
-        self.outcomes(packet).any(|outcomes| outcomes.drops)
+        self.outcomes(packet).any(|(_, outcomes)| outcomes.drops)
     }
 
     /// What each chain of the packet's hook may do with it. The packet must pass all of them.
-    fn outcomes(&self, packet: &Packet<'_>) -> impl Iterator<Item = Outcomes> {
+    fn outcomes(&self, packet: &Packet<'_>) -> impl Iterator<Item = (&str, Outcomes)> {
         let tables = self
             .tables
             .iter()
@@ -241,7 +267,7 @@ impl Firewall {
                 let mut outcomes = table.follow(name, packet, &mut BTreeMap::new());
                 outcomes.drops |= outcomes.returns && chain.drops_by_default;
                 outcomes.accepts |= outcomes.returns && !chain.drops_by_default;
-                outcomes
+                (name.as_str(), outcomes)
             })
         })
     }

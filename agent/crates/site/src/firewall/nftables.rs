@@ -12,11 +12,7 @@ use crate::bans::{AddressSet, parse_range};
 const OF_ENGINES: [&str; 2] = ["docker-bridges", "netavark"];
 
 /// `has_iptables` tells whether a family's chains of `iptables` are known from its own listing.
-pub(super) fn parse(
-    json: &str,
-    has_iptables: impl Fn(Option<Family>) -> bool,
-) -> serde_json::Result<Vec<Table>> {
-    let document: Value = serde_json::from_str(json)?;
+pub(super) fn parse(document: &Value, has_iptables: impl Fn(Option<Family>) -> bool) -> Vec<Table> {
     let objects = |kind: &'static str| {
         items(&document["nftables"])
             .iter()
@@ -64,7 +60,13 @@ pub(super) fn parse(
             chain.rules.extend(rules(items(&listed["expr"]), &own));
         }
     }
-    Ok(tables.into_values().collect())
+    tables.into_values().collect()
+}
+
+pub(super) fn has_expiring_element(document: &Value) -> bool {
+    let objects = items(&document["nftables"]).iter();
+    let mut elements = objects.flat_map(|object| items(&object["set"]["elem"]));
+    elements.any(|element| element["elem"].get("expires").is_some())
 }
 
 /// The named sets and maps of one table.
@@ -184,14 +186,9 @@ fn ports(values: &[Value]) -> Option<Vec<RangeInclusive<u16>>> {
     values.iter().map(range).collect()
 }
 
-/// `None` if an element expires, because the kernel does not announce that.
 fn clients(values: &[Value]) -> Option<AddressSet> {
     let range = |value: &Value| {
-        let value = match value.get("elem") {
-            Some(element) if element.get("expires").is_some() => return None,
-            Some(element) => &element["val"],
-            None => value,
-        };
+        let value = value.get("elem").map_or(value, |element| &element["val"]);
         parse_range(&match (value.get("prefix"), value.get("range")) {
             (Some(prefix), _) => format!("{}/{}", text(&prefix["addr"]), prefix["len"]),
             (_, Some(ends)) => format!("{}-{}", text(&ends[0]), text(&ends[1])),

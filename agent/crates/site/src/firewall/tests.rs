@@ -12,7 +12,7 @@ impl Firewall {
         Self::of(&Listings {
             iptables: vec![(Family::V4, text)],
             outward: vec!["eth0".into()],
-            nftables: None,
+            ..Listings::default()
         })
         .unwrap()
     }
@@ -172,7 +172,38 @@ fn the_elements_of_a_named_set_are_banned_unless_they_expire() {
     assert!(with(json!({"prefix": {"addr": "2001:db8::", "len": 64}})));
     assert!(with(json!({"range": ["2001:db8::1", "2001:db8::7"]})));
     assert!(!with(json!("2001:db8::8")));
-    assert!(!with(json!({"elem": {"val": "2001:db8::7", "expires": 9}})));
+    assert!(with(json!({"elem": {"val": "2001:db8::7", "expires": 9}})));
+}
+
+#[test]
+fn a_ban_in_an_ipset_counts_if_all_of_the_set_is_understood() {
+    let many = String::from_iter((0..2000).map(|it| format!("add f2b 2001:db8::{it:x}\n")));
+    for (kind, more, expected) in [
+        ("hash:ip family inet timeout 600", "", true),
+        ("hash:net", "add f2b 192.0.2.0/24", true),
+        ("hash:net", "add f2b 192.0.2.0/24 nomatch", false),
+        ("hash:ip netmask 24", "", false),
+        ("hash:ip,port", "", false),
+        ("hash:ip", &many, false),
+    ] {
+        let saved = format!("create f2b {kind}\nadd f2b 203.0.113.7 timeout 9\n{more}");
+        let rules = "*filter\n:INPUT ACCEPT [0:0]\n-A INPUT -m set --match-set f2b src -j DROP";
+        let listings = Listings {
+            iptables: vec![(Family::V4, rules.to_owned())],
+            ipsets: Some(ipsets::parse(&saved)),
+            ..Listings::default()
+        };
+        let firewall = Firewall::of(&listings).unwrap();
+        assert_eq!(is_banned(&firewall, "203.0.113.7", 80), expected, "{kind}");
+        assert!(firewall.changes_silently && !is_banned(&firewall, "203.0.113.8", 80));
+    }
+}
+
+#[test]
+fn a_chain_that_drops_on_loopback_is_named() {
+    let chains = |rules| Firewall::with("DROP", rules).chains_against_loopback(80);
+    assert_eq!(chains("-A INPUT -i eth0 -j ACCEPT"), ["INPUT"]);
+    assert_eq!(chains("-A INPUT -i lo -j ACCEPT"), [""; 0]);
 }
 
 #[test]

@@ -39,6 +39,8 @@ const UNSIGNALLED_INTERVAL: Duration = Duration::from_secs(600);
 const REREAD: &str = "site.reread-firewall.1";
 /// Without the keeper, the end of a ban may have no signal, and must not be overlooked for long.
 const BAN_AGE_MAX: Duration = Duration::from_secs(120);
+/// How often a firewall is read whose bans change without any signal.
+const SILENT_CHANGE_INTERVAL: Duration = Duration::from_secs(10);
 const RULES_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -257,11 +259,12 @@ impl SiteWatch {
             .filter(|port| firewall.limits(*port, Family::V4));
         let before = {
             let mut network = self.network.lock();
-            if has_bans
-                && !settings.public.is_passthrough()
-                && let Some(validity) = &mut network.validity
-            {
-                validity.limit_to(BAN_AGE_MAX);
+            if let Some(validity) = &mut network.validity {
+                if firewall.changes_silently && settings.is_public() {
+                    validity.limit_to(SILENT_CHANGE_INTERVAL);
+                } else if has_bans && !settings.public.is_passthrough() {
+                    validity.limit_to(BAN_AGE_MAX);
+                }
             }
             network.limited_here = limited.collect();
             network.firewall = Some(firewall);
