@@ -83,7 +83,9 @@ class Machine:
 
     def power_on(self):
         options = [f"--machine={self.name}", *self.options]
-        options += ["--system-call-filter=fanotify_init fanotify_mark open_by_handle_at"] * self.has_fanotify
+        options += [
+            "--system-call-filter=fanotify_init fanotify_mark open_by_handle_at"
+        ] * self.has_fanotify
         options += [f"--bind-ro={source}:{path}" for path, source in self.mounts.items()]
         arguments = (self.disk, self.target, self.first_boot, self.system, *options)
         boot = ("sh", "-ec", BOOT, "sh", *arguments)

@@ -106,9 +106,6 @@ def change(host, method, path, other=""):
 
 def rearrange(host):
     """Changes `OLD_FILES` without writing any."""
-    before = adopted(host)
-    change(host, "MOVE", "/srv/shop/plugins/old", "/srv/shop/plugins/disabled")
-    assert adopted(host) == before
     assert change(host, "DELETE", "/data/purged/album")
     assert change(host, "MOVE", "/data/moved/from", "/data/moved/to")
     assert change(host, "MOVE", "/data/renamed/old", "/data/renamed/new")

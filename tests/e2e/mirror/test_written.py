@@ -48,12 +48,13 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
     first.sh("rm /data/scans/deleted.txt")
     for file in [*WRITTEN, "/srv/shop/plugin.py"]:
         scribe.store(first, file, "first")
+    scribe.change(first, "MOVE", "/srv/shop/plugins/old", "/srv/shop/plugins/disabled")
     for host in everything:
         wait(assert_adopted, host, set(WRITTEN.values()))
     for file in WRITTEN:
         wait(scribe.store, first, file, "second")
     for host in others:
-        wait(host.sh, "cat /srv/shop/plugin.py")
+        wait(host.sh, "cat /srv/shop/plugin.py /srv/shop/plugins/disabled/main.py")
     wait_settled(everything)
     assert "can lose the data" not in first.sh("basic-agent status")
     assert first.sh("systemctl show -P MainPID basic-agent shop worker") == agent
