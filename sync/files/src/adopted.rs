@@ -395,6 +395,12 @@ impl Tree {
         (self.adoption.as_ref()).is_some_and(|adoption| adoption.source == Some(Source::ThisNode))
     }
 
+    /// Whether the writer is refilling an adopted path. Its root is the directory above it, which an update of the app
+    /// replaces with the code. The update's files must then win, while those that an unmounted disk has hidden are older.
+    pub(crate) fn may_have_been_updated(&self) -> bool {
+        self.adoption.is_some() && self.addition.is_writer() && *self.is_refilling.borrow()
+    }
+
     /// Lets responses push their files during the first scan of a path that was just adopted. Returns false for any other.
     pub(crate) fn begin_first_scan(&self) -> io::Result<bool> {
         let is_live = |adoption: &&Adoption| {

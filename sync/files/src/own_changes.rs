@@ -207,7 +207,9 @@ impl Tree {
             Some(record) if record.entry.content == Content::Deleted => Ok(true),
             None if self.is_source() && self.root.stat_of(key)?.is_none() => {
                 let entry = Entry::default().succeeding(None, self.stamp(now()));
-                self.publish(&mut index, key, entry, None).map(|()| true)
+                self.publish(&mut index, key, entry, None)?;
+                self.record_own_change(&index);
+                Ok(true)
             }
             _ => Ok(false),
         }

@@ -217,6 +217,7 @@ impl Tree {
             return Ok(current);
         }
         let time = match reason {
+            Reason::Merge if self.may_have_been_updated() => stat.changed.unsigned_abs(),
             Reason::Merge if previous.is_none() => merge_time(),
             _ if is_start => stat.modified.min(stat.changed).max(1).unsigned_abs() - 1,
             _ => u64::MAX,

@@ -37,6 +37,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.do_GET("stored")
     def do_DELETE(self):
         (shutil.rmtree if os.path.isdir(self.path) else os.unlink)(self.path)
+        if self.path.endswith("/"):
+            os.mkdir(self.path)
         self.do_GET("deleted")
     def do_MOVE(self):
         os.rename(self.path, self.headers["Destination"])
@@ -65,7 +67,7 @@ ExecStart=/usr/bin/sleep infinity
 WantedBy=multi-user.target
 """
 # Each directory below /data gets one kind of change as its first.
-OLD_FILES = """mkdir -p /data; cd /data; places="purged/album moved/from renamed single linked"
+OLD_FILES = """mkdir -p /data; cd /data; places="purged/album moved/from renamed single linked /srv/shop/exports"
     install -d -o shop purged moved $places /srv/shop/plugins /srv/shop/plugins/old
     for place in $places /srv/shop/plugins/old; do cp /etc/passwd $place/old; done
     cp /etc/passwd /srv/shop/plugins/old/main.py
@@ -106,18 +108,19 @@ def change(host, method, path, other=""):
 
 def rearrange(host):
     """Changes `OLD_FILES` without writing any."""
-    assert change(host, "DELETE", "/data/purged/album")
+    assert change(host, "DELETE", "/data/purged/album/")
     assert change(host, "MOVE", "/data/moved/from", "/data/moved/to")
     assert change(host, "MOVE", "/data/renamed/old", "/data/renamed/new")
     assert change(host, "LINK", "/data/linked/new", "old")
     assert change(host, "DELETE", "/srv/shop/install.flag")
+    assert change(host, "DELETE", "/srv/shop/exports")
     assert change(host, "DELETE", "/data/single/old")
 
 
 def assert_rearranged(host):
     found = host.sh("cd /data; find purged moved renamed single linked ! -type d").split()
-    assert sorted(found) == ["linked/new", "linked/old", "moved/to/old", "renamed/new"]
-    host.sh("! test -e /srv/shop/install.flag")
+    assert sorted(found) == ["linked/new", "linked/old", "moved/to/old", "renamed/new"], found
+    host.sh("test ! -e /srv/shop/install.flag; test ! -e /srv/shop/exports/old")
 
 
 def adopted(host):

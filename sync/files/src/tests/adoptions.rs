@@ -103,6 +103,36 @@ async fn the_sources_files_replace_an_outdated_copy_and_their_neighbours_stay_lo
     .await;
 }
 
+#[tokio::test]
+async fn an_update_that_replaces_the_directory_above_keeps_its_files_and_loses_no_other() {
+    let cluster = Cluster::start(2).await;
+    cluster.node(0).set_writer(true);
+    for name in ["logo", "upload"] {
+        write(&cluster.at(0, "/srv/plugin/assets").join(name), "v1").unwrap();
+    }
+    cluster.adopt("/srv/plugin/assets").await;
+    let adopted = Instant::now();
+    until("a file's time is later", || {
+        adopted.elapsed().as_millis() > 50
+    })
+    .await;
+    write(&cluster.at(0, "/srv/unpacked/assets/logo"), "v2").unwrap();
+    // An archive has the times of its release.
+    let logo = fs::File::open(cluster.at(0, "/srv/unpacked/assets/logo")).unwrap();
+    logo.set_modified(std::time::SystemTime::UNIX_EPOCH)
+        .unwrap();
+    fs::rename(cluster.at(0, "/srv/plugin"), cluster.at(0, "/srv/old")).unwrap();
+    fs::rename(cluster.at(0, "/srv/unpacked"), cluster.at(0, "/srv/plugin")).unwrap();
+    let has = |node, name, content| {
+        cluster
+            .text(node, &format!("/srv/plugin/assets/{name}"))
+            .as_deref()
+            == Some(content)
+    };
+    let is_merged = |node| has(node, "logo", "v2") && has(node, "upload", "v1");
+    until("both nodes have both files", || (0..2).all(is_merged)).await;
+}
+
 /// Adopts `/data` on all nodes when the first response asks.
 struct FirstWrite {
     nodes: Vec<Directories>,

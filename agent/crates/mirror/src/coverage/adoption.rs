@@ -138,7 +138,7 @@ impl Adopter {
             .mirror
             .removed_files(&tops.collect())
             .unwrap_or_else(|error| {
-                warn!(%error, "cannot tell which files the app has removed, so they count as data");
+                warn!(%error, "the app's deletions reach the standbys only with the mirror");
                 Vec::new()
             });
         // An app that updates itself empties its directories of code, and those must stay with the mirror.
@@ -146,7 +146,13 @@ impl Adopter {
         let had_code = |tree: &Path| code.iter().any(|file| file.starts_with(tree));
         for (path, mut directories) in candidates {
             directories.retain(|directory| !had_code(directory));
-            if !is_covered(path) && !had_code(path) && self.adopt(path, directories).is_ok() {
+            // The standbys never got a path that has come and gone since the snapshot.
+            let is_news = path.exists() || gone.iter().any(|file| file.starts_with(path));
+            if is_news
+                && !is_covered(path)
+                && !had_code(path)
+                && self.adopt(path, directories).is_ok()
+            {
                 self.refresh(inspector);
             }
         }
@@ -178,7 +184,7 @@ impl Adopter {
         let siblings = self
             .known
             .iter()
-            .filter(|other| Some(other.root()) == file.parent());
+            .filter(|other| Some(other.root()) == file.parent() && !other.path().is_dir());
         let is_directory = file.symlink_metadata().is_ok_and(|found| found.is_dir());
         let outcome = if names::is_code(file) && directories.is_empty() {
             return Err(Verdict::Code);

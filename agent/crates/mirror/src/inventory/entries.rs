@@ -22,7 +22,8 @@ use super::sampling::{self, Sampling};
 use crate::inspect::suggest;
 
 const ARRIVALS: u64 = fan::FAN_CREATE | fan::FAN_MOVED_TO;
-const EVENTS: u64 = ARRIVALS | fan::FAN_DELETE | fan::FAN_MOVED_FROM | fan::FAN_ONDIR;
+const REMOVALS: u64 = fan::FAN_DELETE | fan::FAN_MOVED_FROM;
+const EVENTS: u64 = ARRIVALS | REMOVALS | fan::FAN_ONDIR;
 /// The removal of a further path counts like that of an older one.
 const MADE_MAX: usize = 10_000;
 
@@ -239,7 +240,10 @@ fn change(mask: u64, found: Found, is_made: bool) -> Option<Change> {
     let is_directory = mask & fan::FAN_ONDIR != 0;
     match found {
         Found::Nothing if !is_made => Some(Change::Unlisted { is_directory }),
-        Found::Directory if is_moved_in => Some(Change::Unlisted { is_directory: true }),
+        // The events of a removed directory's files have no path, also if it has been made again.
+        Found::Directory if is_moved_in || mask & REMOVALS != 0 => {
+            Some(Change::Unlisted { is_directory: true })
+        }
         Found::File if is_moved_in => Some(Change::Arrived),
         Found::Link if mask & ARRIVALS != 0 => Some(Change::Arrived),
         _ => None,
@@ -269,6 +273,12 @@ mod tests {
             ),
             (
                 fan::FAN_MOVED_TO | of_directory,
+                Found::Directory,
+                true,
+                unlisted(true),
+            ),
+            (
+                fan::FAN_DELETE | fan::FAN_CREATE | of_directory,
                 Found::Directory,
                 true,
                 unlisted(true),

@@ -80,7 +80,7 @@ struct Line {
     /// The agent has this end too, and only looks whether there is a byte.
     agents_end: UnixStream,
     is_raised: bool,
-    /// A file has been held since the last flush, or that flush has left one that may yet be renamed.
+    /// A file has been held or a change reported since the last flush, or that flush has left one that may yet be renamed.
     has_news: bool,
 }
 
@@ -490,7 +490,10 @@ impl Watcher {
         let (Some(writer), Some(entries)) = (writer, &mut self.entries) else {
             return Ok(());
         };
-        match entries.judge(event, &path, &self.scope) {
+        let change = entries.judge(event, &path, &self.scope);
+        // Only a flush tells a response that the agent has read the report.
+        self.line.has_news |= change.is_some();
+        match change {
             Some(Change::Arrived) => {
                 self.report_name(path, &writer, Duration::ZERO, SystemTime::now())
             }
