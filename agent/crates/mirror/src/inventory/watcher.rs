@@ -7,9 +7,12 @@
 //! The watcher only listens, so it never delays a write. A response may wait for it: see `barrier`. It exits when the agent
 //! closes the socket.
 
+mod held;
+mod line;
+
 use std::collections::{BTreeSet, HashSet, VecDeque};
-use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader};
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
@@ -22,6 +25,8 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
 use rustix::io::ioctl_fionread;
 
+use self::held::Held;
+use self::line::Line;
 use super::barrier::Signals;
 use super::entries::{Change, Entries, Event, path_of};
 use super::ledger::as_text;
@@ -29,8 +34,8 @@ use super::protocol::{Doubt, HOLD, Report, Scope, Unlisted, Write, send};
 use super::quiet::Quiet;
 use super::sampling::{self, Sampling};
 use super::writers::{Writer, WriterKind, Writers};
-use super::{holdings, links, unclosed};
-use crate::inspect::suggest::{self, Harmless};
+use super::{holdings, unclosed};
+use crate::inspect::suggest;
 use basic_os::host::mounts::Mounts;
 use basic_os::host::names;
 
@@ -38,11 +43,8 @@ use basic_os::host::names;
 const PERIOD: Duration = Duration::from_secs(10);
 /// A file that stays open causes only the second event.
 const WRITES: MaskFlags = MaskFlags::FAN_CLOSE_WRITE.union(MaskFlags::FAN_MODIFY);
-const HELD_MAX: usize = 512;
 /// `FIONREAD` counts this many bytes for each event.
 const EVENT_BYTES: u64 = 24;
-/// Responses wait for a flush, so it looks again at only this many files.
-const FLUSH_FILES_MAX: usize = 32;
 /// The directory entries that the searches for hard links may read in one period, and how many they may save up.
 const LINK_BUDGET: usize = 20_000;
 const LINK_BUDGET_MAX: usize = 1_000_000;
@@ -74,28 +76,6 @@ struct Watcher {
     refused: Option<Vec<String>>,
 }
 
-/// The watcher's side of the line in [`Signals`].
-struct Line {
-    own_end: UnixStream,
-    /// The agent has this end too, and only looks whether there is a byte.
-    agents_end: UnixStream,
-    is_raised: bool,
-    /// A file has been held or a change reported since the last flush, or that flush has left one that may yet be renamed.
-    has_news: bool,
-}
-
-struct Held {
-    file: File,
-    writer: Writer,
-    since: Instant,
-    /// See [`Write::changed`].
-    changed: SystemTime,
-    /// It has, or may yet be renamed to, a path that needs adopting.
-    may_be_data: bool,
-    /// The names under which a flush has reported it.
-    reported: Vec<PathBuf>,
-}
-
 /// Connects to the agent's socket, and reports until that is closed.
 pub(super) fn run(socket: &Path) -> io::Result<()> {
     let agent = UnixStream::connect(socket)?;
@@ -125,26 +105,6 @@ pub(super) fn run(socket: &Path) -> io::Result<()> {
         }
         // The agent may be gone, and the exit code tells the failure anyway.
         other => other.inspect_err(|error| drop(send(&agent, &Report::Failed(error.to_string())))),
-    }
-}
-
-impl Line {
-    fn new() -> io::Result<Self> {
-        let (own_end, agents_end) = UnixStream::pair()?;
-        Ok(Self {
-            own_end,
-            agents_end,
-            is_raised: false,
-            has_news: false,
-        })
-    }
-
-    fn set(&mut self, is_raised: bool) -> io::Result<()> {
-        match (std::mem::replace(&mut self.is_raised, is_raised), is_raised) {
-            (false, true) => self.own_end.write_all(&[0]),
-            (true, false) => self.agents_end.read_exact(&mut [0]),
-            _ => Ok(()),
-        }
     }
 }
 
@@ -250,42 +210,6 @@ impl Watcher {
         let events = (self.entries.as_mut()).map_or(Ok(Vec::new()), Entries::read)?;
         (events.iter()).try_for_each(|event| self.handle_entry(event))?;
         Ok(events.len())
-    }
-
-    /// Reports the held files under their present names. They stay held, because another request may not have renamed its
-    /// file yet.
-    fn flush(&mut self) -> io::Result<()> {
-        self.line.own_end.read_exact(&mut [0])?;
-        self.read_backlog()?;
-        let mut all = std::mem::take(&mut self.held);
-        let newest = all
-            .iter_mut()
-            .rev()
-            .filter(|held| held.may_be_data)
-            .enumerate();
-        let due = newest.filter(|(age, held)| *age < FLUSH_FILES_MAX || held.reported.is_empty());
-        for (_, held) in due {
-            let (names, is_linked) = self.names_of(held)?;
-            for name in &names {
-                self.report_held_as(name.clone(), held)?;
-            }
-            // The search for links is too costly for each flush.
-            held.may_be_data = !is_linked && names.iter().any(|name| self.may_be_data(name));
-            held.reported = names;
-        }
-        self.line.has_news = all.iter().any(|held| held.may_be_data);
-        self.held = all;
-        self.line.set(self.line.has_news)?;
-        let quiet = self.quiet.durations(Instant::now());
-        send(self.agent.get_ref(), &Report::Flushed { quiet })
-    }
-
-    /// A temporary file counts, but one in a cache stays there.
-    fn may_be_data(&self, file: &Path) -> bool {
-        let suggested = suggest::of_file(file, &BTreeSet::new());
-        !self.scope.covers(file)
-            && !sampling::is_sqlite_sidecar(file)
-            && matches!(suggested, None | Some((_, Harmless::Temporary)))
     }
 
     /// Waits until the agent's socket, the line or a group is readable, and returns which of them are.
@@ -515,31 +439,6 @@ impl Watcher {
             && !self.scope.users.contains(&owner)
     }
 
-    fn hold(
-        &mut self,
-        file: File,
-        metadata: &fs::Metadata,
-        path: &Path,
-        writer: Writer,
-    ) -> io::Result<()> {
-        let is_deployment = writer.kind == WriterKind::Deployment;
-        let held = Held {
-            file,
-            writer,
-            since: Instant::now(),
-            changed: change_time(metadata),
-            may_be_data: !is_deployment && self.may_be_data(path),
-            reported: Vec::new(),
-        };
-        self.line.has_news |= held.may_be_data;
-        // The deployment reports its writes as soon as its script has ended.
-        if is_deployment {
-            self.report(&held)?;
-        }
-        self.held.push_back(held);
-        self.report_held(Instant::now())
-    }
-
     fn charge(&mut self, file: &Path, is_by_app: bool) {
         if let Some(directory) = self.sampling.charge(file, is_by_app, &self.scope) {
             self.mute_directory(directory);
@@ -571,52 +470,6 @@ impl Watcher {
         send(self.agent.get_ref(), &Report::Unclear(doubt))
     }
 
-    fn report_held(&mut self, now: Instant) -> io::Result<()> {
-        loop {
-            let is_full = self.held.len() > HELD_MAX;
-            match self
-                .held
-                .pop_front_if(|held| is_full || held.since + HOLD <= now)
-            {
-                Some(held) => self.report(&held)?,
-                None => return Ok(()),
-            }
-        }
-    }
-
-    fn report(&mut self, held: &Held) -> io::Result<()> {
-        let (names, _) = self.names_of(held)?;
-        names
-            .into_iter()
-            .try_for_each(|name| self.report_held_as(name, held))
-    }
-
-    /// The present names of a file, and whether it has hard links.
-    fn names_of(&mut self, held: &Held) -> io::Result<(Vec<PathBuf>, bool)> {
-        let (Ok(metadata), Ok(file)) = (held.file.metadata(), path_of(held.file.as_fd())) else {
-            self.report_unclear(Doubt::Any)?;
-            return Ok((Vec::new(), false));
-        };
-        let is_unlinked = is_unlinked(&file);
-        let has_other_names = metadata.nlink() > u64::from(!is_unlinked);
-        let mut names = Vec::from_iter((!is_unlinked).then(|| file.clone()));
-        // A hard link gives a file a name that no event shows. Some apps publish their files that way.
-        if has_other_names && held.writer.kind != WriterKind::Deployment {
-            match links::find(&file, &metadata, &self.mount_points, &mut self.link_budget) {
-                Some(all) => names = all,
-                None => self.report_unclear(Doubt::Any)?,
-            }
-        }
-        Ok((names, has_other_names))
-    }
-
-    fn report_held_as(&mut self, file: PathBuf, held: &Held) -> io::Result<()> {
-        if held.reported.contains(&file) {
-            return Ok(());
-        }
-        self.report_name(file, &held.writer, held.since.elapsed(), held.changed)
-    }
-
     fn report_name(
         &mut self,
         file: PathBuf,
@@ -640,15 +493,4 @@ impl Watcher {
         };
         send(self.agent.get_ref(), &Report::Write(write))
     }
-}
-
-fn change_time(metadata: &fs::Metadata) -> SystemTime {
-    let seconds = metadata.ctime().try_into().unwrap_or_default();
-    let nanoseconds = metadata.ctime_nsec().try_into().unwrap_or_default();
-    SystemTime::UNIX_EPOCH + Duration::new(seconds, nanoseconds)
-}
-
-/// For a result of [`path_of`].
-fn is_unlinked(path: &Path) -> bool {
-    path.as_os_str().as_encoded_bytes().ends_with(b" (deleted)")
 }
