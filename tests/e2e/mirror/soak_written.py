@@ -4,6 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from harness.machines import Machine
 from harness.steps.systemd import is_active, report, set_up, wait_writer
 from harness.support import holds, wait
 from mirror import scribe
@@ -162,6 +163,20 @@ def test_a_first_write_is_never_acknowledged_unwatched(hosts):
     line = f"can lose the data in newly written paths on {first.name}"
     wait(lambda: line in second.sh("basic-agent status").splitlines()[0])
     assert scribe.store(first, "/data/later/2", "kept")
+
+
+def test_status_says_what_hosts_without_fanotify_can_lose(hosts, monkeypatch):
+    monkeypatch.setattr(Machine, "has_fanotify", False)
+    first, *_ = everything = hosts(3)
+    scribe.install(first)
+    scribe.cluster(everything)
+
+    def says(words):
+        return words in first.sh("basic-agent status").splitlines()[0]
+
+    wait(says, "can lose the data in newly written paths")
+    first.sh("basic-agent configure --add app.dismiss=unwatched-writes --yes")
+    wait(lambda: not says("can lose the data"))
 
 
 def test_no_response_waits_for_an_import_by_hand(hosts):

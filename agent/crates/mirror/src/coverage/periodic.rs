@@ -45,6 +45,8 @@ const FINDINGS_MAX: usize = 40;
 const RECURRING_CONFLICTS: u64 = 3;
 /// What a failover can lose without the watcher.
 const UNWATCHED: &str = "newly written paths";
+/// With this in `[app] dismiss`, the operator accepts that for the hosts that allow no watcher.
+const UNWATCHED_ENTRY: &str = "unwatched-writes";
 
 /// The results of the inspections.
 #[derive(Debug)]
@@ -63,8 +65,8 @@ struct Report {
     inspection: Inspection,
     /// The last check of the signals has found no reason for a sample, and no scan runs.
     is_settled: bool,
-    /// The cluster adopts paths, but the watcher keeps failing.
-    has_lost_watcher: bool,
+    /// The cluster adopts paths, but the watcher keeps failing, or the host allows none.
+    is_unwatched: bool,
 }
 
 impl Inspections {
@@ -151,7 +153,7 @@ impl Inspections {
         while results.changed().await.is_ok() {
             let Report {
                 inspection: report,
-                has_lost_watcher,
+                is_unwatched,
                 ..
             } = self.current();
             let open = report
@@ -182,7 +184,7 @@ impl Inspections {
                     .retain(|subject| subject != findings::ATTRIBUTES);
                 lists
                     .at_risk
-                    .extend(has_lost_watcher.then(|| UNWATCHED.to_owned()));
+                    .extend(is_unwatched.then(|| UNWATCHED.to_owned()));
             }
             // The next result tries again.
             if let Err(error) = unreplicated::publish(&records, &cluster, &lists).await {
@@ -363,9 +365,12 @@ impl Worker {
         });
         inspection.at = Some(rfc3339(SystemTime::now()));
         self.inspector.inventory.lock().save();
+        let is_refused = self.inspector.inventory.lock().adoption == Some(Adoption::Unwatched);
+        let is_accepted = dismissed.iter().any(|entry| entry == UNWATCHED_ENTRY);
+        let is_unwatched = is_refused && !is_accepted || self.barrier.has_given_up();
         Report {
             inspection,
-            has_lost_watcher: self.barrier.has_given_up(),
+            is_unwatched,
             is_settled: self.reason.is_none()
                 && !self.is_unsettled
                 && !self.observer.as_ref().is_some_and(Observer::has_scan_ahead),
