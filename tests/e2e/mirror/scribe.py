@@ -67,7 +67,8 @@ ExecStart=/usr/bin/sleep infinity
 WantedBy=multi-user.target
 """
 # Each directory below /data gets one kind of change as its first.
-OLD_FILES = """mkdir -p /data; cd /data; places="purged/album moved/from renamed single linked /srv/shop/exports"
+OLD_FILES = """mkdir -p /data; cd /data
+    places="purged/album moved/from renamed single linked /srv/shop/exports"
     install -d -o shop purged moved $places /srv/shop/plugins /srv/shop/plugins/old
     for place in $places /srv/shop/plugins/old; do cp /etc/passwd $place/old; done
     cp /etc/passwd /srv/shop/plugins/old/main.py
