@@ -116,6 +116,7 @@ def test_a_witness_votes_for_every_server(hosts):
     assert marks(second.further) == {"before", "after"}
 
 
+@pytest.mark.soak
 def test_every_kind_of_backup_has_both_servers(hosts, bucket, directory):
     host = hosts[0]
     key, credentials, recovery_key = (directory / name for name in ("key", "aws", "recovery"))
