@@ -132,28 +132,18 @@ impl Relay {
     }
 
     /// Serves the peers that ask for the app.
-    pub async fn serve(self, mut incoming: mpsc::Receiver<Incoming>) {
-        let mut stopping = self.stopping.clone();
+    pub async fn serve(self, incoming: mpsc::Receiver<Incoming>) {
+        let stopping = self.stopping.clone();
         let threads_max = self
             .threads_max
             .or(std::thread::available_parallelism().ok());
         let threads = Threads::new("relay", threads_max.unwrap_or(NonZeroUsize::MIN));
         let relay = Arc::new(self);
-        let mut peers = JoinSet::new();
-        loop {
-            let is_stopping = *stopping.borrow_and_update();
-            if is_stopping && peers.is_empty() {
-                return;
-            }
-            tokio::select! {
-                accepted = incoming.recv() => {
-                    let Some(accepted) = accepted else { return };
-                    peers.spawn_on(Arc::clone(&relay).peer_task(accepted), &threads.next_runtime());
-                }
-                Some(_) = peers.join_next() => {}
-                Ok(()) = stopping.changed() => {}
-            }
-        }
+        serve_until_drained(incoming, stopping, |accepted, tasks| {
+            let serving = Arc::clone(&relay).peer_task(accepted);
+            tasks.spawn_on(serving, &threads.next_runtime());
+        })
+        .await;
     }
 
     /// The box has the future compiled in this crate, which is built for speed, and not in the one that polls it.
@@ -341,6 +331,34 @@ impl Relay {
             }
         }
     }
+}
+
+/// During a stop, new peers are served only until the earlier ones have finished. Under steady traffic, the later ones
+/// would overlap for ever.
+async fn serve_until_drained<T>(
+    mut incoming: mpsc::Receiver<T>,
+    mut stopping: watch::Receiver<bool>,
+    start: impl Fn(T, &mut JoinSet<()>),
+) {
+    let mut earlier = JoinSet::new();
+    let mut later = JoinSet::new();
+    loop {
+        let is_stopping = *stopping.borrow_and_update();
+        if is_stopping && earlier.is_empty() {
+            break;
+        }
+        tokio::select! {
+            accepted = incoming.recv() => {
+                let Some(accepted) = accepted else { return };
+                start(accepted, if is_stopping { &mut later } else { &mut earlier });
+            }
+            Some(_) = earlier.join_next() => {}
+            Some(_) = later.join_next() => {}
+            Ok(()) = stopping.changed() => {}
+        }
+    }
+    drop(incoming);
+    while later.join_next().await.is_some() {}
 }
 
 /// The activity on one relayed connection.

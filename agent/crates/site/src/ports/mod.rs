@@ -268,6 +268,9 @@ impl Forwarder {
     ) -> io::Result<Box<dyn Stream>> {
         if let Some((_, store, address)) = self.store_at(port) {
             return self.admit_to_store(store, address, from).await;
+        } else if *self.is_stopping.borrow() && self.public.passthrough.contains(&port) {
+            // The web server's reload would not end this connection, and the successor would have to wait for it.
+            return Err(refusal("its agent is stopping"));
         }
         let (near, mut far) = duplex(port_relay::CHUNK);
         let ending = ending::Ending::default();

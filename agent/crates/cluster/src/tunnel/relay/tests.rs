@@ -162,3 +162,29 @@ async fn shutdown_waits_only_for_pending_responses() {
     soon(peer.read_exact(&mut [0; 6])).await.unwrap();
     soon(busy_task).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn peers_that_keep_coming_are_served_but_do_not_prolong_a_stop() {
+    let (arrivals, incoming) = mpsc::channel(1);
+    let (stop, stopping) = watch::channel(false);
+    let (done, mut served) = mpsc::unbounded_channel();
+    let serving = serve_until_drained(incoming, stopping, |number: u32, tasks| {
+        let done = done.clone();
+        tasks.spawn(async move {
+            sleep(Duration::from_millis(2500)).await;
+            done.send(number).unwrap();
+        });
+    });
+    let arriving = async {
+        let mut number = 0;
+        while arrivals.send(number).await.is_ok() {
+            sleep(Duration::from_millis(1000)).await;
+            stop.send_replace(true);
+            sleep(Duration::from_millis(1)).await;
+            number += 1;
+        }
+    };
+    soon(async { tokio::join!(serving, arriving) }).await;
+    let served = Vec::from_iter(std::iter::from_fn(|| served.try_recv().ok()));
+    assert_eq!(served, [0, 1, 2]);
+}
