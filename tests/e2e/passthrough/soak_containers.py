@@ -14,7 +14,7 @@ from harness.steps.systemd import detect, install_agent, set_up
 from harness.support import APPS, parallel, repeating, wait
 from passthrough.fronts import COMMON
 from passthrough.twins import assert_same_ports, kernel_rules
-from passthrough.visitors import OFFICE, STRANGER, Visitors
+from passthrough.visitors import CLOSED, OFFICE, STRANGER, TLS_ALERT, Request, Visitors
 from public.internet import NAME
 from public.journey import PASSTHROUGH
 from public.sites import DEPLOY, GREETER, UPDATE, join, wait_settled
@@ -136,6 +136,23 @@ def test_a_containers_front_responds_as_its_twin_does(project):
     join(second, first)
     wait_settled(cluster)
     assert_same(*cluster)
+
+    # A later ban on the writer holds at both hosts.
+    def is_refused(host):
+        try:
+            return visitors.send(host, Request("/")).status in (CLOSED, TLS_ALERT)
+        except ConnectionResetError:
+            return True
+
+    ban = f"DOCKER-USER -s {STRANGER} -p tcp -m multiport --dports 80,443 -j DROP"
+    first.sh(f"iptables -I {ban}")
+    for host in cluster:
+        wait(is_refused, host)
+        with visitors.connect(host, GREETER, OFFICE) as stream:
+            assert OFFICE in stream.makefile().read()
+    first.sh(f"iptables -D {ban}")
+    wait(assert_same, *cluster)
+
     with repeating(lambda: visitors.get(first), lambda: visitors.get(second)):
         first.sh(f"basic-agent handover {second.name}")
     assert_same(*cluster)

@@ -6,11 +6,14 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use basic_agent_cluster::os::addresses;
 use ipnet::IpNet;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
+
+use crate::firewall::Firewall;
 
 /// The banned clients of each port.
 pub(super) type Bans = BTreeMap<u16, AddressSet>;
@@ -19,9 +22,21 @@ pub(super) type Bans = BTreeMap<u16, AddressSet>;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct AddressSet(Vec<(Ipv6Addr, Ipv6Addr)>);
 
-/// The bans of the other running nodes.
+/// The bans that this host's kernel does not apply to a visitor.
 #[derive(Debug, Default)]
-pub struct PeerBans(pub(super) RwLock<BTreeMap<String, Report>>);
+pub struct KnownBans {
+    /// Those of the other running nodes.
+    pub(super) peers: RwLock<BTreeMap<String, Report>>,
+    pub(super) own: RwLock<OwnRules>,
+}
+
+/// The agent's connection to a container is not forwarded by the kernel, and so passes by chains such as `DOCKER-USER`.
+#[derive(Debug, Default)]
+pub(super) struct OwnRules {
+    pub(super) firewall: Arc<Firewall>,
+    /// The ports whose `firewall:NUMBER` is not dismissed.
+    pub(super) ports: Vec<u16>,
+}
 
 /// The bans of one node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -34,18 +49,26 @@ pub(super) struct Report {
     unlisted: Bans,
 }
 
-impl PeerBans {
+impl KnownBans {
     /// A rule against forged addresses may name this host's own, but the app must still reach its site.
     pub fn excludes(&self, client: IpAddr, port: u16) -> bool {
-        let reports = self.0.read();
+        let reports = self.peers.read();
         let mut banned = reports.values().filter_map(|report| report.bans.get(&port));
         banned.any(|clients| clients.contains(mapped(client)))
             && !addresses::is_own(client.to_canonical())
     }
 
+    /// Whether this host's rules for containers certainly drop a client of the port `published`, which leads to `target`.
+    pub(super) fn keeps_from_container(&self, client: IpAddr, published: u16, target: u16) -> bool {
+        let own = self.own.read();
+        own.ports.contains(&published)
+            && (own.firewall).keeps_from_container(mapped(client), published, target)
+            && !addresses::is_own(client.to_canonical())
+    }
+
     /// Whether another node is the writer, and has an allow list without the client.
     pub fn is_unlisted(&self, client: IpAddr, port: u16, is_writer: impl Fn(&str) -> bool) -> bool {
-        self.0.read().iter().any(|(node, report)| {
+        self.peers.read().iter().any(|(node, report)| {
             let unlisted = report.unlisted.get(&port);
             unlisted.is_some_and(|clients| clients.contains(mapped(client)))
                 && is_writer(node)

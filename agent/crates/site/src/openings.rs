@@ -126,7 +126,7 @@ pub fn of_ports(
             Some(Opening {
                 subject: format!("firewall:{port}"),
                 fact: format!(
-                    "the firewall limits port {port} on its way to the container, as in the chain DOCKER-USER. That rule does not apply while the agent has the port"
+                    "the firewall limits port {port} on its way to the container, as in the chain DOCKER-USER. The other hosts lack that rule, and the agent applies it only with passthrough and as far as it understands it"
                 ),
                 remedy: format!(
                     "add the same rule to the chain INPUT on every host, as in `sudo iptables -I INPUT ! -i lo -p tcp --dport {port} -j DROP`, or publish the port on 127.0.0.1"

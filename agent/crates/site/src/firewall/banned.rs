@@ -35,6 +35,24 @@ impl Firewall {
         self.kept_out(ports, true)
     }
 
+    /// Whether the client is certainly kept from a container's port `target`, which is `published`.
+    pub(crate) fn keeps_from_container(
+        &self,
+        client: Ipv6Addr,
+        published: u16,
+        target: u16,
+    ) -> bool {
+        let packet = Packet {
+            hook: Hook::Forward,
+            family: family_of(client),
+            port: target,
+            published,
+            outward: &self.outward,
+            client: Some(client),
+        };
+        (self.outcomes(&packet)).any(|(_, outcomes)| !outcomes.accepts)
+    }
+
     fn kept_out(&self, ports: impl IntoIterator<Item = u16>, like_stranger: bool) -> Bans {
         let private = AddressSet::from_iter(PRIVATE_NETWORKS.into_iter().flat_map(parse_range));
         let chains = self.tables.iter().flat_map(|table| table.chains.values());
@@ -75,7 +93,7 @@ impl Firewall {
         let is_dropped = |named| {
             let packet = Packet {
                 hook: Hook::Input,
-                family: client.to_ipv4_mapped().map_or(Family::V6, |_| Family::V4),
+                family: family_of(client),
                 port,
                 published: port,
                 outward: &self.outward,
@@ -86,6 +104,10 @@ impl Firewall {
         };
         is_dropped(Some(client)) && is_dropped(None) == like_stranger
     }
+}
+
+fn family_of(client: Ipv6Addr) -> Family {
+    client.to_ipv4_mapped().map_or(Family::V6, |_| Family::V4)
 }
 
 impl Test {

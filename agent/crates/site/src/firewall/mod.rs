@@ -122,7 +122,7 @@ struct Packet<'a> {
     port: u16,
     published: u16,
     outward: &'a [String],
-    /// `None` for a stranger.
+    /// `None` for a stranger, or for any client of a container.
     client: Option<Ipv6Addr>,
 }
 
@@ -347,10 +347,10 @@ impl Test {
                 ranges.iter().any(|range| range.contains(&packet.published))
             }
             Self::Interface(names) => names.iter().any(|name| is_outward(name, packet.outward)),
-            // A container's rules stop applying when the agent has its port, and so does a ban of one client.
-            Self::Client(_) if packet.hook == Hook::Forward => return None,
             Self::Client(named) => match packet.client {
                 Some(client) => named.as_ref()?.contains(client),
+                // The other hosts lack a container's rule, so even a ban of one client counts.
+                None if packet.hook == Hook::Forward => return None,
                 None => false,
             },
         })

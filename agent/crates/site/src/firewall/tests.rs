@@ -76,6 +76,29 @@ fn any_rule_that_keeps_a_client_from_a_container_counts() {
 }
 
 #[test]
+fn a_client_is_kept_from_a_container_only_if_a_rule_certainly_drops_it() {
+    for (rules, expected) in [
+        ("-s 10.0.0.7/32 -j DROP", [true, false]),
+        (
+            "-i eth0 -p tcp ! -s 10.0.0.7/32 --dport 8000 -j DROP",
+            [false, true],
+        ),
+        ("-m conntrack --ctorigdstport 8081 -j DROP", [true, true]),
+        (
+            "-s 10.0.0.7/32 -j RETURN\n-A DOCKER-USER -j DROP",
+            [false, true],
+        ),
+        ("-p tcp --dport 8081 -j DROP", [false, false]),
+        ("-m geoip --src-cc XX -j DROP", [false, false]),
+    ] {
+        let firewall = Firewall::with("DROP", &format!("-A DOCKER-USER {rules}"));
+        let kept = ["::ffff:10.0.0.7", "::ffff:192.0.2.1"]
+            .map(|client| firewall.keeps_from_container(client.parse().unwrap(), 8081, 8000));
+        assert_eq!(kept, expected, "{rules}");
+    }
+}
+
+#[test]
 fn the_sets_and_maps_of_nftables_are_followed() {
     let rule = |statements| json!({"rule": {"family": "inet", "table": "t", "chain": "in", "expr": statements}});
     let field = |protocol, name, right| json!({"match": {"op": "==", "left": {"payload": {"protocol": protocol, "field": name}}, "right": right}});

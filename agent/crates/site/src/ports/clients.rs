@@ -10,14 +10,14 @@ use basic_balancer::ClientFilter;
 use parking_lot::Mutex;
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::bans::PeerBans;
+use crate::bans::KnownBans;
 
 /// The forwarder's connections to the proxy come from this address, so none can be taken for a local client.
 const SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 94, 4);
 
 #[derive(Debug, Default)]
 pub(super) struct Clients {
-    pub(super) bans: Arc<PeerBans>,
+    pub(super) bans: Arc<KnownBans>,
     /// The clients of the connections that the proxy has yet to accept, by their source ports.
     passed: Mutex<HashMap<u16, IpAddr>>,
 }

@@ -64,7 +64,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, info};
 
 use self::route::Route;
-use crate::bans::PeerBans;
+use crate::bans::KnownBans;
 
 /// Returns the number of a node's open connections.
 const CONNECTIONS: &str = "ports.connections.1";
@@ -207,7 +207,7 @@ impl Forwarder {
     }
 
     /// The bans that this node's forwarder and proxy apply.
-    pub fn bans(&self) -> Arc<PeerBans> {
+    pub fn bans(&self) -> Arc<KnownBans> {
         self.clients.bans.clone()
     }
 

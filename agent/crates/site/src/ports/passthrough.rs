@@ -79,6 +79,7 @@ impl Forwarder {
                 .admit()
                 .ok_or_else(|| refusal("its app is about to stop"))?;
             match self.connect_unchecked(client).await {
+                Ok(server) if self.is_kept_from_container(client, &server)? => return Ok(None),
                 Ok(server) => return Ok(Some(Local { server, open })),
                 // This host lacks the client's family. A prompt failure lets the client try the other.
                 Err(error)
@@ -97,6 +98,20 @@ impl Forwarder {
                 Err(_) => sleep(RETRY_INTERVAL).await,
             }
         }
+    }
+
+    /// Only the connection tells the container's own port, which a rule may name.
+    fn is_kept_from_container(&self, client: Client, server: &TcpStream) -> io::Result<bool> {
+        let mut ports = self.ports.iter();
+        if !ports.any(|(own, service)| own.port == client.port && service.container().is_some()) {
+            return Ok(false);
+        }
+        let target = server.peer_addr()?;
+        let bans = &self.clients.bans;
+        Ok(!target.ip().is_loopback()
+            && bans.keeps_from_container(client.from, client.port, target.port())
+            // The set-up checks the visitor's path from this address.
+            && transparent::foreign_address(self.parts.advertised) != Some(client.from))
     }
 
     /// Whatever the state of the app.

@@ -50,7 +50,7 @@ pub struct Parts {
     /// The ports that the inspection has found.
     pub listeners: watch::Receiver<Vec<Listener>>,
     /// Gets the bans of the other hosts' firewalls.
-    pub bans: Arc<super::bans::PeerBans>,
+    pub bans: Arc<super::bans::KnownBans>,
     /// The web server.
     pub server: Arc<ServerWatch>,
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 use super::{Parts, SiteWatch};
-use crate::bans::Report;
+use crate::bans::{OwnRules, Report};
 use crate::firewall::{Family, Firewall};
 use crate::helper;
 use crate::openings::{self, Opening};
@@ -46,7 +46,7 @@ const RULES_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(super) struct Network {
     /// `None` until it has been read.
-    firewall: Option<Firewall>,
+    firewall: Option<Arc<Firewall>>,
     limited_here: BTreeSet<u16>,
     limited_elsewhere: BTreeSet<u16>,
     has_ipv6: bool,
@@ -164,7 +164,7 @@ impl SiteWatch {
 
     /// A node's bans stand while it does not respond, and end when it is down, because nobody could lift them then.
     async fn fetch_bans(&self) {
-        let known = &self.parts.bans.0;
+        let known = &self.parts.bans.peers;
         let members = self.parts.cluster.members();
         let peers = Vec::from_iter(
             members
@@ -242,11 +242,17 @@ impl SiteWatch {
         let reading = spawn_blocking(move || {
             let firewall = helper::firewall()?;
             let report = Report::of(firewall.bans(ports.clone()), firewall.unlisted(ports));
-            Ok((report, firewall))
+            Ok((report, Arc::new(firewall)))
         });
         let (report, firewall) = match reading.await.map_err(std::io::Error::from).flatten() {
             Ok(read) => read,
             Err(error) => return debug!(%error, "cannot read the firewall"),
+        };
+        let mut ports = Vec::from_iter(settings.public_ports());
+        ports.retain(|port| !settings.dismiss.contains(&format!("firewall:{port}")));
+        *self.parts.bans.own.write() = OwnRules {
+            firewall: firewall.clone(),
+            ports,
         };
         let has_bans = report
             .bans
