@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
@@ -15,7 +16,7 @@ use crate::calls::Request;
 use crate::peers::Link;
 use crate::report::ProblemKind;
 use crate::tree::Tree;
-use crate::{Directories, Outcome};
+use crate::{Directories, Member, Outcome};
 
 /// How long to wait for a live member that cannot be reached, and for the others to follow this node.
 const UNREACHABLE_WAIT: Duration = Duration::from_secs(10);
@@ -25,8 +26,10 @@ const FOLLOWERS_WAIT: Duration = Duration::from_millis(500);
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// The same, while a live node does not respond to this one. Its link is then cut rather than busy.
 const SILENT_STALL_MAX: Duration = Duration::from_secs(5);
-/// How long a new writer waits for a node that loses packets, whose acknowledged files the others have too.
+/// How long a new writer waits for a node that loses packets, whose acknowledged files the others have too, ...
 const LOSSY_WAIT: Duration = Duration::from_millis(300);
+/// ... and for any other single node, such as a former writer with a backlog.
+const SLOW_WAIT: Duration = Duration::from_secs(3);
 /// A shorter time behind is no reason to move requests or the writer's role.
 const BEHIND_GRACE: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(50);
@@ -69,7 +72,7 @@ impl Directories {
             let names = self.names();
             tokio::select! {
                 () = self.fetch_all(&names) => {}
-                () = self.fetch_without_lossy_member(&names) => {}
+                () = self.fetch_from_all_but_one(&names) => {}
             }
             let _ = timeout(FOLLOWERS_WAIT, self.await_followers()).await;
         };
@@ -110,26 +113,30 @@ impl Directories {
         }
     }
 
-    /// Returns once this node has the files of all members but one that loses packets. An acknowledged file is on two
-    /// nodes, so none is missing then. What only that member has arrives later, as it does after a failover.
-    async fn fetch_without_lossy_member(&self, names: &[String]) {
+    /// Returns once this node has the files of all members but one, which has had its time. An acknowledged file is on two
+    /// nodes, so none is missing then. What only that member has, such as the rest of an import, arrives later.
+    async fn fetch_from_all_but_one(&self, names: &[String]) {
+        let began = Instant::now();
         loop {
             sleep(LOSSY_WAIT).await;
-            let members = self.0.members.borrow().clone();
-            let (lossy, sound): (Vec<_>, Vec<_>) = (members.iter())
-                .filter(|(_, member)| !member.has_left)
-                .partition(|(_, member)| member.is_lossy);
-            if lossy.len() != 1 || sound.is_empty() {
-                continue;
+            let mut members = self.0.members.borrow().clone();
+            members.retain(|_, member| !member.has_left);
+            let fetch = |node: String| async move { (self.fetch_from(&node, names).await, node) };
+            let mut fetches = FuturesUnordered::from_iter(members.keys().cloned().map(fetch));
+            let has_several = members.len() > 1;
+            while members.len() > 1
+                && let Some((outcome, node)) = fetches.next().await
+            {
+                if outcome == Some(Outcome::Replicated) {
+                    members.remove(&node);
+                }
             }
-            let fetches = sound.iter().map(|(node, _)| self.fetch_from(node, names));
-            let outcomes = join_all(fetches).await;
-            let has_room = |tree: &Arc<Tree>| !tree.has_problem(ProblemKind::Full);
-            if (outcomes.iter()).all(|outcome| *outcome == Some(Outcome::Replicated))
-                && self
-                    .trees()
-                    .iter()
-                    .all(|tree| tree.is_current() && has_room(tree))
+            let is_due = |last: &Member| last.is_lossy || began.elapsed() >= SLOW_WAIT;
+            let is_whole =
+                |tree: &Arc<Tree>| tree.is_current() && !tree.has_problem(ProblemKind::Full);
+            if has_several
+                && matches!(Vec::from_iter(members.values())[..], [last] if is_due(last))
+                && self.trees().iter().all(is_whole)
             {
                 return;
             }

@@ -534,7 +534,7 @@ async fn a_node_that_loses_packets_is_not_awaited_once_another_has_the_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_writer_does_without_a_lossy_node_only_if_all_others_have_responded() {
+async fn a_new_writer_does_without_a_slow_node_only_if_all_others_have_responded() {
     let cluster = Cluster::start(3).await;
     assert_eq!(
         cluster.upload(0, "photo", "photo").await,
@@ -558,8 +558,10 @@ async fn a_new_writer_does_without_a_lossy_node_only_if_all_others_have_responde
         let taken = timeout(Duration::from_secs(1), successor.take_over()).await;
         assert!(taken.is_err(), "{is_lossy} {is_standby_live}");
     }
-    describe(true, true);
-    timeout(TIMEOUT / 3, successor.take_over()).await.unwrap();
+    for is_lossy in [true, false] {
+        describe(is_lossy, true);
+        timeout(TIMEOUT / 3, successor.take_over()).await.unwrap();
+    }
     assert_eq!(cluster.read(1, "photo").as_deref(), Some("photo"));
     assert_eq!(cluster.read(1, "video"), None);
     (successor.trees()[0].fetching).send_modify(|claims| claims.clear());
