@@ -15,7 +15,8 @@ use futures_util::future::BoxFuture;
 
 use crate::Directories;
 use crate::entry::Key;
-use crate::hold::FILE_POLL;
+use crate::hold::{FILE_POLL, MARGIN};
+use crate::programs::{ProgramChange, Programs};
 use crate::touches::{ARRIVAL_TIME, Event};
 use crate::tree::Tree;
 
@@ -33,9 +34,13 @@ pub trait Discovery: Send + Sync {
     /// Waits, for a bounded time, until it has begun to hear of writes.
     fn started(&self) -> BoxFuture<'_, ()>;
 
-    /// Whether it is certain that only people's commands have added, renamed or removed paths in a replicated directory
-    /// `since` that time. Waits for a bounded time.
-    fn is_left_alone<'a>(&'a self, directory: &'a Path, since: Instant) -> BoxFuture<'a, bool>;
+    /// The paths that anything but people's commands has added, renamed or removed in a replicated directory `since` that
+    /// time, in order. `None` if some may be missing. Waits for a bounded time.
+    fn program_changes<'a>(
+        &'a self,
+        directory: &'a Path,
+        since: Instant,
+    ) -> BoxFuture<'a, Option<Vec<ProgramChange>>>;
 }
 
 impl Directories {
@@ -53,18 +58,18 @@ impl Directories {
         }
     }
 
-    /// Whether all changes of a tree `since` that time are an operator's import or purge, for which no response waits.
-    pub(crate) async fn has_only_changes_by_hand(&self, tree: &Tree, since: Instant) -> bool {
-        let Some(discovery) = self.0.discovery.get() else {
-            return false;
+    /// What programs have added to a tree or removed from it around a request, if that is known.
+    pub(crate) async fn programs(&self, tree: &Tree, since: Instant) -> Option<Programs> {
+        let discovery = self.0.discovery.get().filter(|_| tree.is_scanned())?;
+        let (directory, root) = match &tree.adoption {
+            Some(adoption) => (adoption.path.path(), adoption.path.root()),
+            None => (tree.root.path.clone(), &*tree.root.path),
         };
-        let adopted = tree.adoption.as_ref().map(|adoption| adoption.path.path());
-        let directory = adopted.as_ref().unwrap_or(&tree.root.path);
-        let earlier = since.checked_sub(ARRIVAL_TIME).unwrap_or(since);
-        let is_watched = tree.is_scanned() && !tree.lacks_watches();
-        is_watched
-            && tree.watcher.has_no_edit(since)
-            && discovery.is_left_alone(directory, earlier).await
+        // The caller may have heard of an arrival earlier than this tree has.
+        let earlier = since.checked_sub(ARRIVAL_TIME + MARGIN)?;
+        let changes = discovery.program_changes(&directory, earlier).await?;
+        let is_awaited = |key: &[u8]| !tree.ignore.covers(key) && !tree.ignore.is_scratch(key);
+        Some(Programs::new(root, &changes, is_awaited))
     }
 
     /// Reports the files that the app has removed before their paths were adopted. No listing shows those, so the other

@@ -78,9 +78,6 @@ impl Directories {
         while !tree.has_backlog(window) {
             sleep(POLL).await;
         }
-        if self.has_only_changes_by_hand(tree, window.since).await {
-            return Outcome::Replicated;
-        }
         let mut backoff = Backoff::new(FILE_POLL, RETRY_MAX);
         loop {
             match self.attempt(tree, window).await {
@@ -95,9 +92,13 @@ impl Directories {
     async fn attempt(&self, tree: &Arc<Tree>, window: Window) -> Result<Outcome, Setback> {
         let members = || self.0.members.borrow().clone();
         let targets = tree.targets(window, &members())?;
+        let programs = self.programs(tree, window.since).await.map(Arc::new);
         let find = |turn| {
             let nodes = Vec::from_iter(targets.keys().cloned());
-            in_turn(tree, turn, move |tree| tree.own_changes(window, &nodes))
+            let programs = programs.clone();
+            in_turn(tree, turn, move |tree| {
+                tree.own_changes(window, programs.as_deref(), &nodes)
+            })
         };
         let mut turn = enter(&tree.express.small).await?;
         let mut changes = find(turn.clone()).await?;

@@ -12,7 +12,7 @@
 //! - `reading`, `open_copies`, `recent`: files that stay open, on their own node and on the others.
 //! - `peers`, `calls`, `wire`, `codec`: connections and messages.
 //! - `hold`, `unclosed`, `catch_up`: the waits of a response, and of a starting node.
-//! - `touches`, `own_changes`, `express`: copy a response's own changes ahead of a backlog.
+//! - `touches`, `programs`, `own_changes`, `express`: copy a response's own changes ahead of a backlog.
 //! - `lag`, `storage`: nodes that are too slow to be waited for, and file systems that take no files.
 //! - `root`, `ignore`, `databases`, `owners`, `acl`: safe access to paths, and which of them are left alone.
 //! - `kept`, `versions`, `verify`, `archive`, `continuous`, `chunked`, `report`: the trash, conflicts and the operator's commands.
@@ -48,6 +48,7 @@ mod open_copies;
 mod own_changes;
 mod owners;
 mod peers;
+mod programs;
 mod publish;
 mod reading;
 mod recent;
@@ -99,6 +100,7 @@ pub use discovery::Discovery;
 pub use hold::Outcome;
 pub use ignore::is_ignored;
 pub use mirror::{Mirror, Selection};
+pub use programs::{ProgramChange, ProgramChangeKind};
 pub use report::{DirectoryProblem, DirectoryReport, DirectoryStatus, NodeReport, ProblemKind};
 pub use verify::DirectoryCheck;
 pub use versions::{Kept, KeptFile};

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tracing::debug;
 
 use crate::entry::{Content, Entry, Key, now, parents};
+use crate::programs::Programs;
 use crate::root::Stat;
 use crate::scan::Reason;
 use crate::touches::{Event, Touch, Window};
@@ -54,14 +55,22 @@ impl OwnChange {
 }
 
 impl Tree {
-    /// The changes in the window that one of these nodes lacks, apart from the uploads of other clients.
+    /// The changes in the window that one of these nodes lacks, apart from the uploads of other clients. With `programs`,
+    /// a person's import or purge is left out too.
     pub(crate) fn own_changes(
         &self,
         window: Window,
+        programs: Option<&Programs>,
         nodes: &[String],
     ) -> Result<Vec<OwnChange>, Setback> {
         self.list_gaps(window)?;
-        let touched = self.watcher.touches().within(window);
+        let touched = match programs {
+            Some(programs) => self.watcher.touches().of_programs(window, programs),
+            None => self.watcher.touches().within(window),
+        };
+        let paths = touched.as_ref().map(Vec::len);
+        let knows_programs = programs.is_some();
+        debug!(paths, knows_programs, "a response overtakes the backlog");
         let mut changes = Vec::new();
         for (key, touch) in touched.ok_or(Setback::Unfit)? {
             let stat = self.root.stat_of(&key)?;

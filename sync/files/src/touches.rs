@@ -6,6 +6,7 @@ use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use crate::entry::Key;
+use crate::programs::{ProgramChangeKind, Programs};
 
 /// Beyond this many paths, the older half is forgotten.
 const TOUCHES_MAX: usize = 20_000;
@@ -69,12 +70,34 @@ pub(crate) struct Touches {
     gaps: VecDeque<Gap>,
     /// Changes up to this time may be missing.
     forgotten: Option<Instant>,
-    /// The last of those that was to a file older than [`ARRIVAL_TIME`], or that may have been.
+    /// The same for the changes to files that were older than [`ARRIVAL_TIME`], and for gaps.
     forgotten_edit: Option<Instant>,
     /// Changes go on being missed until the scanner has taken this ticket.
     blind_until: Option<u64>,
     /// The first half of the last rename, with the first event of that path.
     moved: Option<(u32, Instant)>,
+}
+
+impl Touch {
+    fn new(first: Instant, last: Instant) -> Self {
+        Self {
+            first,
+            last,
+            is_removed: false,
+            was_directory: false,
+            arrived: None,
+            upload: None,
+        }
+    }
+
+    fn overlaps(&self, window: Window) -> bool {
+        self.first <= window.until && self.last >= window.since
+    }
+
+    /// Whether a change at this time was to a path that had been there for over [`ARRIVAL_TIME`].
+    fn is_edit(&self, time: Instant) -> bool {
+        !self.is_removed && self.arrived.is_none_or(|it| it + ARRIVAL_TIME < time)
+    }
 }
 
 impl Touches {
@@ -98,7 +121,7 @@ impl Touches {
     /// Notes a change that a listing has found in a gap.
     pub(crate) fn note_listed(&mut self, key: &[u8], gap: &Gap, changed: Instant) {
         let last = changed.max(gap.began);
-        if (gap.is_new || changed > gap.began) && self.forgotten < Some(last) {
+        if (gap.is_new || changed > gap.began) && self.forgotten_edit < Some(last) {
             let touch = self.note_span(key, gap.began, last);
             touch.arrived = touch.arrived.or(gap.is_new.then_some(gap.began));
         }
@@ -137,7 +160,7 @@ impl Touches {
         let overlaps = |gap: &&Gap| {
             gap.began <= window.until && gap.ended.is_none_or(|ended| ended >= window.since)
         };
-        (self.knows(window)).then(|| self.gaps.iter().filter(overlaps).cloned().collect())
+        (self.knows_edits(window)).then(|| self.gaps.iter().filter(overlaps).cloned().collect())
     }
 
     pub(crate) fn remove_gap(&mut self, listed: &Gap) {
@@ -148,26 +171,38 @@ impl Touches {
 
     /// The paths that may have changed in this window, apart from those in gaps. `None` if some may be missing.
     pub(crate) fn within(&self, window: Window) -> Option<Vec<(Key, Touch)>> {
-        let overlapping = (self.paths.iter())
-            .filter(|(_, touch)| touch.first <= window.until && touch.last >= window.since);
+        let overlapping = (self.paths.iter()).filter(|(_, touch)| touch.overlaps(window));
         let cloned = overlapping.map(|(key, touch)| (key.clone(), *touch));
         self.knows(window).then(|| cloned.collect())
     }
 
-    /// Whether the changes `since` that time have only added and removed paths, as an import or a purge does. A path that
-    /// has arrived up to [`ARRIVAL_TIME`] earlier counts as added.
-    pub(crate) fn has_no_edit(&self, since: Instant) -> bool {
-        let is_recent = |arrived: Instant| arrived + ARRIVAL_TIME >= since;
-        let may_hide_edit = |gap: &Gap| {
-            gap.ended.is_none_or(|ended| ended >= since) && !(gap.is_new && is_recent(gap.began))
+    /// Like [`Touches::within`], without the paths that a person has only added or removed. Those may be any number.
+    pub(crate) fn of_programs(
+        &self,
+        window: Window,
+        programs: &Programs,
+    ) -> Option<Vec<(Key, Touch)>> {
+        if !self.knows_edits(window) || !self.knows(window) && !programs.is_complete() {
+            return None;
+        }
+        let is_own = |(key, touch): &(&Key, &Touch)| {
+            touch.overlaps(window)
+                && (touch.is_edit(window.since) || programs.may_have_changed(key))
         };
-        let is_edit = |touch: &Touch| {
-            touch.last >= since && !touch.is_removed && !touch.arrived.is_some_and(is_recent)
-        };
-        self.blind_until.is_none()
-            && self.forgotten_edit < Some(since)
-            && !self.gaps.iter().any(may_hide_edit)
-            && !self.paths.values().any(is_edit)
+        let own = self.paths.iter().filter(is_own);
+        let mut own: HashMap<_, _> = own.map(|(key, touch)| (key.clone(), *touch)).collect();
+        for (key, kind) in programs.paths().filter(|_| !self.knows(window)) {
+            let forgotten = Touch {
+                is_removed: kind == ProgramChangeKind::Removal,
+                was_directory: kind == ProgramChangeKind::NewDirectory,
+                ..Touch::new(window.since, window.since)
+            };
+            own.insert(
+                key.clone(),
+                self.paths.get(key).copied().unwrap_or(forgotten),
+            );
+        }
+        Some(Vec::from_iter(own))
     }
 
     /// Forgets a path that the other nodes have, unless it has changed since it was `seen`.
@@ -209,34 +244,31 @@ impl Touches {
 
     /// Notes that any change up to `time` may be missing.
     pub(crate) fn forget(&mut self, time: Instant) {
-        self.evict(time);
+        self.paths.retain(|_, touch| touch.last > time);
+        self.paths.shrink_to(2 * self.paths.len());
+        (self.gaps).retain(|gap| gap.ended.is_none_or(|ended| ended > time));
+        self.forgotten = self.forgotten.max(Some(time));
         self.forgotten_edit = self.forgotten_edit.max(Some(time));
     }
 
-    /// Drops the changes up to `time`, and remembers only when the last edit among them was.
-    fn evict(&mut self, time: Instant) {
-        let before = (self.paths.len(), self.gaps.len());
-        for (_, touch) in self.paths.extract_if(|_, touch| touch.last <= time) {
-            let is_arrival = touch
-                .arrived
-                .is_some_and(|it| it + ARRIVAL_TIME >= touch.last);
-            let edited = (!touch.is_removed && !is_arrival).then_some(touch.last);
-            self.forgotten_edit = self.forgotten_edit.max(edited);
+    /// Drops the older half. If edits are only a few, they stay, so that an import cannot displace them.
+    fn make_room(&mut self) {
+        let mut times = Vec::from_iter(self.paths.values().map(|touch| touch.last));
+        let time = *times.select_nth_unstable(TOUCHES_MAX / 2).1;
+        let is_edit = |touch: &Touch| touch.is_edit(touch.last);
+        if self.paths.values().filter(|it| is_edit(it)).count() > TOUCHES_MAX / 4 {
+            return self.forget(time);
         }
-        self.gaps.retain(|gap| {
-            let ended = gap.ended.filter(|ended| *ended <= time);
-            let is_arrival = |ended: &Instant| gap.is_new && gap.began + ARRIVAL_TIME >= *ended;
-            self.forgotten_edit = self.forgotten_edit.max(ended.filter(|it| !is_arrival(it)));
-            ended.is_none()
-        });
-        if before != (self.paths.len(), self.gaps.len()) {
-            self.paths.shrink_to(2 * self.paths.len());
-        }
+        (self.paths).retain(|_, touch| touch.last > time || is_edit(touch));
         self.forgotten = self.forgotten.max(Some(time));
     }
 
     fn knows(&self, window: Window) -> bool {
-        self.blind_until.is_none() && self.forgotten < Some(window.since)
+        self.knows_edits(window) && self.forgotten < Some(window.since)
+    }
+
+    fn knows_edits(&self, window: Window) -> bool {
+        self.blind_until.is_none() && self.forgotten_edit < Some(window.since)
     }
 
     fn is_unchanged(&self, key: &[u8], seen: Touch) -> bool {
@@ -245,17 +277,9 @@ impl Touches {
 
     fn note_span(&mut self, key: &[u8], first: Instant, last: Instant) -> &mut Touch {
         if self.paths.len() >= TOUCHES_MAX {
-            let mut times = Vec::from_iter(self.paths.values().map(|touch| touch.last));
-            self.evict(*times.select_nth_unstable(TOUCHES_MAX / 2).1);
+            self.make_room();
         }
-        let touch = self.paths.entry(key.to_vec()).or_insert(Touch {
-            first,
-            last,
-            is_removed: false,
-            was_directory: false,
-            arrived: None,
-            upload: None,
-        });
+        let touch = (self.paths.entry(key.to_vec())).or_insert(Touch::new(first, last));
         (touch.first, touch.last) = (touch.first.min(first), touch.last.max(last));
         touch.upload = None;
         touch
@@ -324,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn an_import_of_any_size_is_no_edit_and_hides_none() {
+    fn an_import_of_any_size_hides_no_change_of_a_program() {
         let import = |touches: &mut Touches, second| {
             for number in 0..2 * TOUCHES_MAX {
                 for event in [Event::Creation, Event::Change] {
@@ -337,20 +361,49 @@ mod tests {
                 }
             }
         };
+        let own = |touches: &Touches, since, changes: &[(&str, ProgramChangeKind)]| {
+            let change = |&(path, kind): &(&str, ProgramChangeKind)| crate::ProgramChange {
+                path: format!("/data/{path}").into(),
+                kind,
+            };
+            let changes = Vec::from_iter(changes.iter().map(change));
+            let programs = Programs::new("/data".as_ref(), &changes, |key| key != b"cache");
+            let found = touches.of_programs(window(since, 99, None), &programs)?;
+            let name = |(key, touch): (Key, Touch)| {
+                String::from_utf8(key).unwrap() + if touch.is_removed { "-" } else { "" }
+            };
+            let mut names = Vec::from_iter(found.into_iter().map(name));
+            names.sort();
+            Some(names.join(" "))
+        };
+        use ProgramChangeKind::{Arrival, Contents, Removal};
         let mut touches = Touches::default();
         touches.note(b"old", Event::Creation, false, at(1));
-        touches.note(b"gone", Event::Removal, false, at(6));
+        touches.note(b"old", Event::Change, false, at(5));
+        touches.note(b"gone", Event::Removal, false, at(5));
+        touches.note(b"album/new", Event::Creation, false, at(5));
+        assert_eq!(own(&touches, 4, &[]).unwrap(), "old");
+        let moved = [("album", Contents)];
+        assert_eq!(own(&touches, 4, &moved).unwrap(), "album/new old");
+
         import(&mut touches, 6);
-        assert!(touches.has_no_edit(at(5)));
-        touches.note(b"new", Event::Creation, false, at(7));
-        touches.note(b"new", Event::Change, false, at(10));
-        assert!(touches.has_no_edit(at(5)) && !touches.has_no_edit(at(9)));
-        touches.note(b"old", Event::Change, false, at(12));
-        assert!(!touches.has_no_edit(at(5)));
-        import(&mut touches, 14);
-        assert!(!touches.has_no_edit(at(11)) && touches.has_no_edit(at(13)));
+        assert_eq!(names(&touches, 4, 99), None);
+        let known = [
+            ("gone", Removal),
+            ("album/new", Arrival),
+            ("cache", Contents),
+        ];
+        assert_eq!(own(&touches, 4, &known).unwrap(), "album/new gone- old");
+        assert_eq!(own(&touches, 4, &moved), None);
+        assert_eq!(own(&touches, 8, &[]).unwrap(), "");
+
+        for number in 0..=TOUCHES_MAX {
+            touches.note(&number.to_be_bytes(), Event::Change, false, at(9));
+        }
+        assert_eq!(own(&touches, 8, &[]), None);
+        assert_eq!(own(&touches, 10, &[]).unwrap(), "");
         touches.miss_until(1);
-        assert!(!touches.has_no_edit(at(20)));
+        assert_eq!(own(&touches, 20, &[]), None);
     }
 
     #[test]

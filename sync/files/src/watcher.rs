@@ -240,11 +240,6 @@ impl Watcher {
         Instant::now()
     }
 
-    /// See [`Touches::has_no_edit`].
-    pub(crate) fn has_no_edit(&self, since: Instant) -> bool {
-        self.read().touches.has_no_edit(since)
-    }
-
     pub(crate) fn touches(&self) -> MappedMutexGuard<'_, Touches> {
         MutexGuard::map(self.state.lock(), |state| &mut state.touches)
     }

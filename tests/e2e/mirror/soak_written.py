@@ -165,18 +165,40 @@ def test_a_first_write_is_never_acknowledged_unwatched(hosts):
     assert scribe.store(first, "/data/later/2", "kept")
 
 
-def test_status_says_what_hosts_without_fanotify_can_lose(hosts, monkeypatch):
+def test_hosts_without_fanotify_keep_the_first_writes_too(hosts, monkeypatch):
     monkeypatch.setattr(Machine, "has_fanotify", False)
-    first, *_ = everything = hosts(3)
+    first, *others = everything = hosts(3)
     scribe.install(first)
+    first.sh(f"chown shop: /srv/shop; {scribe.OLD_FILES}")
+    first.sh("install -d -o shop /data/scans /data/tmp-orders /data/book /data/orders /var/inbox")
+    first.sh("install -d -g shop -m 775 /data/shared; echo old >/data/shared/open.jsonl")
+    first.sh("chgrp shop /data/shared/open.jsonl; chmod 664 /data/shared/open.jsonl")
     scribe.cluster(everything)
+    wait_settled(everything)
+    wait(lambda: "can lose the data" not in first.sh("basic-agent status"))
 
-    def says(words):
-        return words in first.sh("basic-agent status").splitlines()[0]
-
-    wait(says, "can lose the data in newly written paths")
-    first.sh("basic-agent configure --add app.dismiss=unwatched-writes --yes")
-    wait(lambda: not says("can lose the data"))
+    # An operator's page is no data, although the app's account owns it.
+    first.sh("install -o shop /etc/hostname /srv/shop/about.html; install -d -o shop /data/fresh")
+    wait(others[0].sh, "cat /srv/shop/about.html")
+    files = [
+        "/data/scans/2028/01/new.txt",
+        "/data/tmp-orders/first.txt",
+        "/data/orders/open.jsonl",
+        "/data/fresh/page.md",
+        "/var/inbox/1.eml",
+        "/srv/shop/state.json",
+    ]
+    for file in [*files, "/data/book/site.db", "/data/shared/open.jsonl", "/srv/shop/plugin.py"]:
+        assert scribe.store(first, file, "last"), file
+    scribe.rearrange(first)
+    assert not {"/srv/shop/about.html", "/srv/shop/plugin.py"} & scribe.adopted(first)
+    first.destroy()
+    writer = wait_writer(others, "shop")
+    assert scribe.notes(writer, "/data/book/site.db") == ["last"]
+    for host in others:
+        assert [file for file in files if host.sh(f"cat {file}") != "last"] == []
+        assert host.sh("cat /data/shared/open.jsonl") == "old\nlast"
+        scribe.assert_rearranged(host)
 
 
 def test_no_response_waits_for_an_import_by_hand(hosts):
@@ -187,8 +209,8 @@ def test_no_response_waits_for_an_import_by_hand(hosts):
     first.sh(f"basic-agent configure --add app.dismiss=/data/import --yes; {ALBUM}")
     wait_settled(everything)
     scribe.store(first, "/data/photos/old", "old")
-    # The app's own last change must be over a second old.
-    holds(lambda: "/data/photos" in scribe.adopted(second), 2)
+    # The watcher must have heard the directory for some seconds.
+    holds(lambda: "/data/photos" in scribe.adopted(second), 4)
     with ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(scribe.change, first, "WAIT", "/data/photos/album")
         wait(first.sh, "cat /var/tmp/waiting")

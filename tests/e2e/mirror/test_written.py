@@ -1,5 +1,6 @@
 """What the app writes later is replicated, and what the team starts follows the writer."""
 
+from harness.machines import Machine
 from harness.steps.systemd import is_active, wait_writer
 from harness.support import holds, wait
 from mirror import scribe
@@ -27,8 +28,13 @@ def assert_adopted(host, paths):
     assert scribe.adopted(host) == paths
 
 
-def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts):
-    first, *others = everything = hosts(3)
+def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts, monkeypatch):
+    [first] = hosts(1)
+    # The second writer is like most containers.
+    with monkeypatch.context() as patch:
+        patch.setattr(Machine, "has_fanotify", False)
+        others = hosts(2)
+    everything = [first, *others]
     scribe.install(first)
     scribe.cluster(everything)
     first.write("/etc/systemd/system/worker.service", scribe.WORKER)
@@ -97,7 +103,8 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
 
     # The lost host has missed a path, and the operator gives another one up.
     scribe.store(writer, "/data/later/1.txt", "later")
-    wait(lambda: "/data/later" in scribe.adopted(standby))
+    assert standby.sh("cat /data/later/1.txt") == "later"
+    assert "/data/later" in scribe.adopted(standby)
     first.boot()
     wait(first.sh, "grep later /data/later/1.txt")
     # What it alone had there is saved and reported.

@@ -156,8 +156,12 @@ impl Discovery for Blind {
         Box::pin(async {})
     }
 
-    fn is_left_alone<'a>(&'a self, _: &'a Path, _: Instant) -> BoxFuture<'a, bool> {
-        Box::pin(async { false })
+    fn program_changes<'a>(
+        &'a self,
+        _: &'a Path,
+        _: Instant,
+    ) -> BoxFuture<'a, Option<Vec<crate::ProgramChange>>> {
+        Box::pin(async { None })
     }
 }
 
@@ -186,8 +190,12 @@ impl Discovery for FirstWrite {
         Box::pin(async {})
     }
 
-    fn is_left_alone<'a>(&'a self, _: &'a Path, _: Instant) -> BoxFuture<'a, bool> {
-        Box::pin(async { false })
+    fn program_changes<'a>(
+        &'a self,
+        _: &'a Path,
+        _: Instant,
+    ) -> BoxFuture<'a, Option<Vec<crate::ProgramChange>>> {
+        Box::pin(async { None })
     }
 }
 

@@ -3,8 +3,8 @@
 use futures_util::future::{BoxFuture, join};
 
 use super::*;
-use crate::Discovery;
 use crate::entry::Key;
+use crate::{Discovery, ProgramChange, ProgramChangeKind};
 
 const UPLOAD: usize = 3 << 20;
 
@@ -51,8 +51,8 @@ impl Cluster {
     }
 }
 
-/// Knows that no program but an operator's has added a path.
-struct ByHand;
+/// Knows that programs have added only this file, and an operator all others.
+struct ByHand(&'static str);
 
 impl Discovery for ByHand {
     fn is_decided(&self, _: Instant) -> bool {
@@ -67,13 +67,19 @@ impl Discovery for ByHand {
         Box::pin(async {})
     }
 
-    fn is_left_alone<'a>(&'a self, _: &'a Path, _: Instant) -> BoxFuture<'a, bool> {
-        Box::pin(async { true })
+    fn program_changes<'a>(
+        &'a self,
+        directory: &'a Path,
+        _: Instant,
+    ) -> BoxFuture<'a, Option<Vec<ProgramChange>>> {
+        let path = directory.join(self.0);
+        let kind = ProgramChangeKind::Arrival;
+        Box::pin(async move { Some(vec![ProgramChange { path, kind }]) })
     }
 }
 
 #[tokio::test]
-async fn a_response_waits_for_an_edit_but_not_for_an_import_by_hand() {
+async fn a_response_waits_for_its_upload_and_an_edit_but_not_for_an_import_by_hand() {
     let cluster = Cluster::start(2).await;
     assert_eq!(
         cluster.upload(0, "edited", "old").await,
@@ -85,11 +91,13 @@ async fn a_response_waits_for_an_edit_but_not_for_an_import_by_hand() {
     })
     .await;
     let node = cluster.node(0);
-    node.set_discovery(Arc::new(ByHand));
+    node.set_discovery(Arc::new(ByHand("upload")));
     let sent = Instant::now();
+    write(&cluster.root(0).join("upload"), "mine").unwrap();
     cluster.jam_scanner().await;
     let outcome = timeout(TIMEOUT, node.hold_here(sent, true)).await;
     assert_eq!(outcome, Ok(Outcome::Replicated));
+    assert_eq!(cluster.read(1, "upload").unwrap(), "mine");
 
     let outcome = timeout(TIMEOUT, cluster.upload(0, "edited", "new")).await;
     assert_eq!(outcome, Ok(Outcome::Replicated));
@@ -191,7 +199,7 @@ async fn a_mass_deletion_and_a_new_database_are_left_to_the_scanner() {
             until: tree.watcher.now(),
             received: None,
         };
-        tree.own_changes(window, &["1".to_owned()]).err()
+        tree.own_changes(window, None, &["1".to_owned()]).err()
     };
     let remove = |root: &Path, numbers: std::ops::Range<usize>| {
         numbers.for_each(|it| fs::remove_file(root.join(format!("{}/{it}", it % 3))).unwrap());

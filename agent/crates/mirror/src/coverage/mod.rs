@@ -442,6 +442,7 @@ impl Inspector {
         let inventory = self.inventory.lock();
         inventory.covered.describe(&mut scope);
         scope.adopts = inventory.adoption.is_some();
+        scope.will_adopt = scope.adopts || self.settings.mirror && self.settings.may_adopt_paths();
         scope
     }
 

@@ -29,9 +29,10 @@ use basic_directories::Directories;
 use basic_membership::Cluster;
 use basic_os::host::facts::{Purpose, Snapshot};
 use basic_os::host::signals::Validity;
+use futures_util::future::OptionFuture;
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
 const FIRST_DELAY: Duration = Duration::from_secs(2);
@@ -45,8 +46,6 @@ const FINDINGS_MAX: usize = 40;
 const RECURRING_CONFLICTS: u64 = 3;
 /// What a failover can lose without the watcher.
 const UNWATCHED: &str = "newly written paths";
-/// With this in `[app] dismiss`, the operator accepts that for the hosts that allow no watcher.
-const UNWATCHED_ENTRY: &str = "unwatched-writes";
 
 /// The results of the inspections.
 #[derive(Debug)]
@@ -65,7 +64,7 @@ struct Report {
     inspection: Inspection,
     /// The last check of the signals has found no reason for a sample, and no scan runs.
     is_settled: bool,
-    /// The cluster adopts paths, but the watcher keeps failing, or the host allows none.
+    /// The cluster adopts paths, but the watcher keeps failing.
     is_unwatched: bool,
 }
 
@@ -111,11 +110,17 @@ impl Inspections {
         let mut reloads = self.settings.clone();
         loop {
             // The watcher's news must not wait for the next sample, which may be minutes away.
-            if worker.is_sampled && timeout_at(due, changed.notified()).await.is_ok() {
+            let mirror = worker.mirror.as_ref();
+            let switching = mirror.map(|mirror| mirror.until_adopts(!barrier.is_on()));
+            let has_news = tokio::select! {
+                () = changed.notified(), if worker.is_sampled => true,
+                // No response waits for a first write until the worker has seen this.
+                Some(()) = OptionFuture::from(switching) => false,
+                () = sleep_until(due) => false,
+            };
+            if has_news {
                 let _ = timeout(NEWS_DELAY, barrier.awaited()).await;
                 worker.is_unsettled = true;
-            } else {
-                sleep_until(due).await;
             }
             let is_due = Instant::now() >= due;
             let is_reloaded = reloads.has_changed().unwrap_or(false);
@@ -365,12 +370,9 @@ impl Worker {
         });
         inspection.at = Some(rfc3339(SystemTime::now()));
         self.inspector.inventory.lock().save();
-        let is_refused = self.inspector.inventory.lock().adoption == Some(Adoption::Unwatched);
-        let is_accepted = dismissed.iter().any(|entry| entry == UNWATCHED_ENTRY);
-        let is_unwatched = is_refused && !is_accepted || self.barrier.has_given_up();
         Report {
             inspection,
-            is_unwatched,
+            is_unwatched: self.barrier.has_given_up(),
             is_settled: self.reason.is_none()
                 && !self.is_unsettled
                 && !self.observer.as_ref().is_some_and(Observer::has_scan_ahead),

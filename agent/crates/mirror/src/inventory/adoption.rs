@@ -14,7 +14,7 @@ use super::{Evidence, Inventory, Obstacle, Unlisted};
 pub enum Adoption {
     /// Only writes count.
     Watched,
-    /// The app's writes cannot be watched, so the scans' findings count too.
+    /// The watcher cannot tell who writes, and reports only the changes during requests. So the scans' findings count too.
     Unwatched,
 }
 

@@ -6,16 +6,18 @@
 //!
 //! A write is not acknowledged if its decision is overdue, or if a watcher has ended while its request ran.
 
-use std::io::{self, IoSlice, IoSliceMut, Write as _};
+use std::collections::BTreeMap;
+use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::net::Shutdown;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use basic_directories::Discovery;
+use basic_directories::{Discovery, ProgramChange};
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -25,6 +27,8 @@ use rustix::net::{
 };
 use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
+
+use super::protocol::{Flush, Heard, send};
 
 /// A watcher that takes longer for a flush is replaced.
 const FLUSH_MAX: Duration = Duration::from_secs(20);
@@ -40,17 +44,25 @@ pub(crate) struct Barrier {
     /// `None` while no watcher runs.
     signals: RwLock<Option<Signals>>,
     state: watch::Sender<State>,
-    /// What the last flush has reported: since when each directory has been quiet.
-    quiet: Mutex<Vec<(PathBuf, Instant)>>,
+    /// The responses that wait for a listing of the programs' changes.
+    askers: Mutex<Askers>,
+}
+
+type Listing = Arc<BTreeMap<PathBuf, Heard>>;
+
+#[derive(Debug, Default)]
+struct Askers {
+    next: Option<watch::Sender<Option<Listing>>>,
+    current: Option<watch::Sender<Option<Listing>>>,
 }
 
 /// The descriptors that the watcher shares with the agent.
 #[derive(Debug)]
 pub(super) struct Signals {
-    /// Its fanotify groups, which the agent never reads.
+    /// Its queues of events, which the agent never reads.
     groups: Vec<OwnedFd>,
-    /// It has a byte to read while the watcher handles events, and while that holds a file which may need adopting. A byte
-    /// that the agent writes asks for a flush.
+    /// It has a byte to read while the watcher handles events, and while that holds a file which may need adopting. The
+    /// agent writes a [`Flush`] to it.
     line: UnixStream,
     /// The watcher's connection.
     socket: UnixStream,
@@ -64,6 +76,8 @@ struct State {
     is_interrupted: bool,
     /// When the last interruption was over.
     resumed: Option<Instant>,
+    /// The start of the oldest request that waits for the next flush.
+    oldest: Option<Instant>,
     /// When the agent has asked for the flush that is in progress.
     flushing: Option<Instant>,
     /// The inventory has all writes before this time.
@@ -77,6 +91,10 @@ struct State {
 impl Barrier {
     pub(crate) fn set_on(&self, is_on: bool) {
         self.is_on.store(is_on, Relaxed);
+    }
+
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.load(Relaxed)
     }
 
     /// Returns once a response waits for a decision.
@@ -104,10 +122,10 @@ impl Barrier {
             .send_modify(|state| state.undecided = Some(Instant::now()));
     }
 
-    pub(super) fn note_flushed(&self, quiet: Vec<(PathBuf, Duration)>) {
-        let since =
-            |(directory, duration)| Some((directory, Instant::now().checked_sub(duration)?));
-        *self.quiet.lock() = quiet.into_iter().filter_map(since).collect();
+    pub(super) fn note_flushed(&self, programs: Option<BTreeMap<PathBuf, Heard>>) {
+        if let Some(askers) = self.askers.lock().current.take() {
+            askers.send_replace(programs.map(Arc::new));
+        }
         self.state
             .send_modify(|state| state.flushed = state.flushing.take());
     }
@@ -148,16 +166,12 @@ impl Barrier {
         *signals = None;
     }
 
-    /// This host allows no watcher, so nothing waits for one.
-    pub(super) fn note_unsupported(&self) {
-        self.state.send_modify(|state| {
-            state.absent = None;
-            state.is_interrupted = false;
-        });
-    }
-
     /// Returns once the inventory has all writes so far, or no watcher runs. Concurrent calls share a flush.
-    async fn flush(&self) {
+    async fn flush(&self, since: Instant) {
+        self.state.send_if_modified(|state| {
+            state.note_waiting(since);
+            false
+        });
         let asked = Instant::now();
         let mut changes = self.state.subscribe();
         while changes.borrow_and_update().flushed < Some(asked) && self.request_flush() {
@@ -167,6 +181,18 @@ impl Barrier {
                 self.disconnect();
             }
         }
+    }
+
+    /// The receiver has the listing once the next flush is over.
+    fn ask_for_programs(&self, since: Instant) -> watch::Receiver<Option<Listing>> {
+        let mut listing = None;
+        // The state's lock keeps a flush from taking one of the two without the other.
+        self.state.send_if_modified(|state| {
+            state.note_waiting(since);
+            listing = Some(self.askers.lock().next.get_or_insert_default().subscribe());
+            false
+        });
+        listing.expect("the closure has run")
     }
 
     /// Makes the agent take the watcher for ended.
@@ -180,14 +206,23 @@ impl Barrier {
     /// Returns whether a flush is in progress.
     fn request_flush(&self) -> bool {
         let signals = self.signals.read();
-        let Some(signals) = signals.as_ref() else {
+        // A watcher that is still adding its watches could not respond in time.
+        let is_watching = self.state.borrow().absent.is_none();
+        let Some(signals) = signals.as_ref().filter(|_| is_watching) else {
             return false;
         };
         self.state.send_if_modified(|state| {
             if state.flushing.is_none() {
-                state.flushing = Some(Instant::now());
+                let now = Instant::now();
+                state.flushing = Some(now);
+                let mut askers = self.askers.lock();
+                askers.current = askers.next.take();
+                let flush = Flush {
+                    since: wall_time(state.oldest.take().unwrap_or(now)),
+                    lists_programs: askers.current.is_some(),
+                };
                 // This fails only if the watcher has ended, which `note_ended` will then report.
-                let _ = (&signals.line).write_all(&[0]);
+                let _ = send(&signals.line, &flush);
             }
             false
         });
@@ -202,6 +237,10 @@ impl Barrier {
 }
 
 impl State {
+    fn note_waiting(&mut self, since: Instant) {
+        self.oldest = self.oldest.into_iter().chain([since]).min();
+    }
+
     fn awaits_decision(&self, since: Instant) -> bool {
         self.undecided >= Some(since)
     }
@@ -226,7 +265,7 @@ impl Discovery for Barrier {
             if !self.is_on.load(Relaxed) {
                 return true;
             } else if self.needs_flush() {
-                self.flush().await;
+                self.flush(since).await;
             }
             if self.state.borrow().may_have_missed(since) {
                 return false;
@@ -241,15 +280,20 @@ impl Discovery for Barrier {
         Box::pin(async { timeout(DECISION_MAX, waiting).await == Ok(true) })
     }
 
-    fn is_left_alone<'a>(&'a self, directory: &'a Path, since: Instant) -> BoxFuture<'a, bool> {
+    fn program_changes<'a>(
+        &'a self,
+        directory: &'a Path,
+        since: Instant,
+    ) -> BoxFuture<'a, Option<Vec<ProgramChange>>> {
         Box::pin(async move {
-            let asked = Instant::now();
-            if self.is_on.load(Relaxed) {
-                self.flush().await;
+            if !self.is_on.load(Relaxed) {
+                return None;
             }
-            let is_quiet = |(path, began): &(PathBuf, Instant)| path == directory && *began < since;
-            let is_current = self.state.borrow().flushed >= Some(asked);
-            is_current && self.quiet.lock().iter().any(is_quiet)
+            let start = wall_time(since);
+            let listing = self.ask_for_programs(since);
+            self.flush(since).await;
+            let listing = listing.borrow().clone()?;
+            listing.get(directory)?.changes_since(start)
         })
     }
 
@@ -263,6 +307,11 @@ impl Discovery for Barrier {
             let _ = timeout_at((absent + ABSENCE_MAX).into(), watching).await;
         })
     }
+}
+
+/// The clock that both processes can name. The result errs on the early side.
+fn wall_time(time: Instant) -> SystemTime {
+    SystemTime::now() - time.elapsed()
 }
 
 impl Signals {
@@ -324,7 +373,7 @@ impl Signals {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read as _;
+    use std::io::{Read as _, Write as _};
 
     use futures_util::FutureExt as _;
 
@@ -345,8 +394,11 @@ mod tests {
         (barrier, group.0, line.0)
     }
 
-    fn flush_requests(mut line: &UnixStream) -> usize {
-        line.read(&mut [0; 8]).unwrap_or(0)
+    fn flush_requests(mut line: &UnixStream) -> Vec<Flush> {
+        let mut bytes = Vec::new();
+        let _ = line.read_to_end(&mut bytes);
+        let lines = serde_json::Deserializer::from_slice(&bytes).into_iter();
+        lines.map(Result::unwrap).collect()
     }
 
     #[tokio::test]
@@ -360,15 +412,15 @@ mod tests {
         let (mut first, mut second) = (barrier.decided(sent), barrier.decided(sent));
         assert_eq!((&mut first).now_or_never(), None);
         assert_eq!((&mut second).now_or_never(), None);
-        assert_eq!(flush_requests(&line), 1);
-        barrier.note_flushed(Vec::new());
+        assert_eq!(flush_requests(&line).len(), 1);
+        barrier.note_flushed(None);
         assert_eq!(first.now_or_never(), Some(true));
         assert_eq!((&mut second).now_or_never(), None);
-        assert_eq!(flush_requests(&line), 1);
+        assert_eq!(flush_requests(&line).len(), 1);
 
         let earlier_round = Instant::now();
         barrier.note_undecided();
-        barrier.note_flushed(Vec::new());
+        barrier.note_flushed(None);
         barrier.note_decided(earlier_round);
         assert_eq!((&mut second).now_or_never(), None);
         assert!(barrier.is_awaited());
@@ -378,22 +430,36 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_new_flush_shows_that_a_directory_is_left_alone() {
-        let (barrier, _group, _line) = watched();
-        let sent = Instant::now();
-        let quiet = |seconds| vec![("/data".into(), Duration::from_secs(seconds))];
+    async fn only_a_new_flush_lists_the_programs_changes() {
+        let (barrier, mut group, line) = watched();
+        let sent = Instant::now() - Duration::from_secs(5);
+        let heard = |seconds| {
+            let heard = Heard {
+                since: SystemTime::now() - Duration::from_secs(seconds),
+                changes: [].into(),
+            };
+            Some([("/data".into(), heard)].into())
+        };
         for (directory, seconds, expected) in [
-            ("/data", 0, false),
-            ("/other", 1, false),
-            ("/data", 1, true),
+            ("/data", 0, None),
+            ("/other", 60, None),
+            ("/data", 60, Some(vec![])),
         ] {
-            let mut asking = barrier.is_left_alone(directory.as_ref(), sent);
+            group.write_all(b"an event").unwrap();
+            let mut other = barrier.decided(Instant::now());
+            assert_eq!((&mut other).now_or_never(), None);
+            let mut asking = barrier.program_changes(directory.as_ref(), sent);
             assert_eq!((&mut asking).now_or_never(), None);
-            barrier.note_flushed(quiet(seconds));
+            assert!(!flush_requests(&line)[0].lists_programs);
+            barrier.note_flushed(None);
+            assert_eq!((&mut asking).now_or_never(), None);
+            let flush = flush_requests(&line).remove(0);
+            assert!(flush.lists_programs && flush.since.elapsed().unwrap().as_secs() >= 4);
+            barrier.note_flushed(heard(seconds));
             assert_eq!(asking.await, expected);
         }
         barrier.note_ended();
-        assert!(!barrier.is_left_alone("/data".as_ref(), sent).await);
+        assert_eq!(barrier.program_changes("/data".as_ref(), sent).await, None);
     }
 
     #[tokio::test]

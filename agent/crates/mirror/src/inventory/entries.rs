@@ -11,6 +11,7 @@ use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use basic_directories::ProgramChangeKind;
 use basic_os::host::names;
 use fanotify_fid::consts as fan;
 use fanotify_fid::handle::{Fsid, fsid_of_fd, handle_from_fd, open_by_handle_at};
@@ -26,6 +27,9 @@ const REMOVALS: u64 = fan::FAN_DELETE | fan::FAN_MOVED_FROM;
 const EVENTS: u64 = ARRIVALS | REMOVALS | fan::FAN_ONDIR;
 /// The removal of a further path counts like that of an older one.
 const MADE_MAX: usize = 10_000;
+/// This many changes of replicated data are heard in each period before any of their directories is muted. A response
+/// needs their paths to tell them from an import.
+const UNSAMPLED_MAX: usize = 5000;
 
 pub(super) struct Entries {
     group: Fanotify,
@@ -35,6 +39,7 @@ pub(super) struct Entries {
     /// The paths that the app has made in this period, and in the one before. No snapshot needs to hear of their removal.
     made: [HashSet<PathBuf>; 2],
     sampling: Sampling,
+    unsampled: usize,
     has_muted: bool,
 }
 
@@ -79,6 +84,7 @@ impl Entries {
                 mounts: Vec::new(),
                 made: Default::default(),
                 sampling: Sampling::default(),
+                unsampled: 0,
                 has_muted: false,
             })),
             Err(FanotifyError::Init(EINVAL | ENOSYS)) => Ok(None),
@@ -118,6 +124,13 @@ impl Entries {
         is_by_app: bool,
         scope: &Scope,
     ) -> Option<&'a Path> {
+        if self.unsampled < UNSAMPLED_MAX
+            && scope.covers(path)
+            && suggest::of_directory(path.parent()?, &BTreeSet::new()).is_none()
+        {
+            self.unsampled += 1;
+            return None;
+        }
         let directory = self.sampling.charge(path, is_by_app, scope)?;
         let flags = fan::FAN_MARK_ADD | fan::FAN_MARK_DONT_FOLLOW | fan::FAN_MARK_IGNORE_SURV;
         // Before Linux 6.0 this fails, and the events only keep coming.
@@ -138,6 +151,7 @@ impl Entries {
     pub(super) fn begin_period(&mut self) {
         self.made.swap(0, 1);
         self.made[0].clear();
+        self.unsampled = 0;
     }
 
     /// Returns no events if none are queued.
@@ -208,6 +222,18 @@ impl Event {
             directory: directory.to_owned(),
             name: name.to_owned(),
         })
+    }
+
+    pub(super) fn kind(&self) -> ProgramChangeKind {
+        match (
+            self.mask & fan::FAN_ONDIR != 0,
+            self.mask & (ARRIVALS | REMOVALS),
+        ) {
+            (true, fan::FAN_CREATE) => ProgramChangeKind::NewDirectory,
+            (true, _) => ProgramChangeKind::Contents,
+            (false, mask) if mask & REMOVALS != 0 => ProgramChangeKind::Removal,
+            (false, _) => ProgramChangeKind::Arrival,
+        }
     }
 }
 

@@ -28,9 +28,9 @@ mod ledger;
 mod links;
 pub(crate) mod observer;
 mod obstacle;
-mod protocol;
 #[cfg(target_os = "linux")]
-mod quiet;
+mod programs;
+mod protocol;
 #[cfg(target_os = "linux")]
 mod sampling;
 pub mod scan;

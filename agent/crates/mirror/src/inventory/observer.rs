@@ -169,6 +169,9 @@ impl Observer {
                 }
                 text
             }
+            State::Unwatched(cause) if self.scope.adopts && !self.can_watch() => format!(
+                "{cause}, so its writes are told only by their owners and times, which is weaker evidence"
+            ),
             State::Unwatched(cause) => format!(
                 "its writes are not watched, because {cause}, so this rests on repeated searches, which is weaker evidence"
             ),

@@ -2,12 +2,13 @@
 //!
 //! Before its first line, the watcher sends one byte with its [`Signals`](super::barrier::Signals).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use basic_directories::ProgramChange;
 use serde::{Deserialize, Serialize};
 
 /// Apps write a temporary file and then rename it, which not every file system reports. So the watcher keeps a file open for this long, and
@@ -33,6 +34,8 @@ pub(crate) struct Scope {
     pub(crate) server_users: BTreeSet<u32>,
     /// The cluster adopts what the app writes, so no sampling may hide a write that could be data.
     pub(crate) adopts: bool,
+    /// It does, or will after the mirror's first snapshot.
+    pub(crate) will_adopt: bool,
     /// Only a deployment's writes are of interest in these directories, except in `uncovered`.
     pub(crate) covered: Vec<PathBuf>,
     pub(crate) uncovered: Vec<PathBuf>,
@@ -46,6 +49,30 @@ impl Scope {
     }
 }
 
+/// What the agent writes to the line, for the responses that wait.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Flush {
+    /// When the oldest of their requests has begun.
+    pub(super) since: SystemTime,
+    pub(super) lists_programs: bool,
+}
+
+/// The paths that anything but people's commands has added, renamed or removed in a replicated directory.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Heard {
+    /// Changes up to this time may be missing.
+    pub(super) since: SystemTime,
+    /// In order, each with a time that is not before it.
+    pub(super) changes: VecDeque<(ProgramChange, SystemTime)>,
+}
+
+impl Heard {
+    pub(super) fn changes_since(&self, since: SystemTime) -> Option<Vec<ProgramChange>> {
+        let later = self.changes.iter().filter(|(_, time)| *time >= since);
+        (self.since < since).then(|| later.map(|(change, _)| change.clone()).collect())
+    }
+}
+
 /// What the watcher sends.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Report {
@@ -54,16 +81,19 @@ pub(super) enum Report {
         refused: Vec<String>,
     },
     Write(Write),
-    Unlisted(Unlisted),
+    /// With the time of the change, if only the path's owner points to the app.
+    Unlisted(Unlisted, Option<SystemTime>),
     /// It has reported the writes that came before the agent's request for a flush.
     Flushed {
-        /// For how long only people's commands have added, renamed or removed paths in these replicated directories.
-        quiet: Vec<(PathBuf, Duration)>,
+        /// By replicated directory, if [`Flush::lists_programs`] was set.
+        programs: Option<BTreeMap<PathBuf, Heard>>,
     },
     /// The app may have stored a file whose name or whose writer is not known, and only a scan can tell.
     Unclear(Doubt),
-    /// This host does not let it watch, as in most containers. It exits.
+    /// This host does not tell it who writes, as in most containers.
     Unsupported(String),
+    /// It watches all the same, and reports the changes during requests that may be the app's.
+    Guessing,
     /// It is about to exit.
     Failed(String),
 }

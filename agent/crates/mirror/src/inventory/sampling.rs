@@ -90,7 +90,7 @@ pub(super) fn is_sqlite_sidecar(file: &Path) -> bool {
     database_of(file).is_some()
 }
 
-fn database_of(file: &Path) -> Option<&Path> {
+pub(super) fn database_of(file: &Path) -> Option<&Path> {
     let path = file.to_str()?;
     let database = SQLITE_SUFFIXES
         .iter()

@@ -27,11 +27,14 @@ pub(super) fn open_unless_output(path: &Path, descriptors: &Path) -> Option<(Fil
     options.read(true).custom_flags(O_PATH | O_NOFOLLOW);
     let file = options.open(path).ok()?;
     let metadata = file.metadata().ok().filter(Metadata::is_file)?;
-    let is_output = ["1", "2"].iter().any(|number| {
+    (!is_output(&metadata, descriptors)).then_some((file, metadata))
+}
+
+pub(super) fn is_output(file: &Metadata, descriptors: &Path) -> bool {
+    ["1", "2"].iter().any(|number| {
         fs::metadata(descriptors.join(number))
-            .is_ok_and(|output| (output.dev(), output.ino()) == (metadata.dev(), metadata.ino()))
-    });
-    (!is_output).then_some((file, metadata))
+            .is_ok_and(|output| (output.dev(), output.ino()) == (file.dev(), file.ino()))
+    })
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //!
 //! The watcher runs in a transient unit, so a node needs no further set-up for it, and nothing is left when the agent stops.
 
+use std::convert::Infallible;
 use std::io::{self, BufRead as _, BufReader};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf, absolute};
@@ -47,7 +48,7 @@ pub(crate) struct Watch {
     changed: Arc<Notify>,
     barrier: Arc<Barrier>,
     state: Mutex<State>,
-    /// The host has refused fanotify, so no further watcher is started.
+    /// The host has refused fanotify, so the watcher does not know who writes.
     is_refused: AtomicBool,
     link: Mutex<Link>,
     /// Since when there may have been writes that only a scan can find.
@@ -147,20 +148,9 @@ impl Watch {
         let mut backoff = Duration::ZERO;
         loop {
             let began = Instant::now();
-            let outcome = self.launch().and_then(|socket| self.receive(socket));
+            let Err(error) = self.launch().and_then(|socket| self.receive(socket));
             self.barrier.note_ended();
-            let cause = match outcome {
-                Ok(cause) => {
-                    info!(
-                        cause,
-                        "the app's writes cannot be watched, so the disks are scanned more often"
-                    );
-                    self.is_refused.store(true, Relaxed);
-                    self.barrier.note_unsupported();
-                    return self.set_state(State::Unwatched(cause));
-                }
-                Err(error) => error.to_string(),
-            };
+            let cause = error.to_string();
             self.link.lock().socket = None;
             warn!(cause, "the app's writes are not watched");
             self.note_unclear(Doubt::Any);
@@ -190,19 +180,29 @@ impl Watch {
         Ok(socket)
     }
 
-    /// Returns why this host cannot be watched. After an error, another watcher may succeed.
-    fn receive(&self, socket: UnixStream) -> io::Result<String> {
+    fn receive(&self, socket: UnixStream) -> io::Result<Infallible> {
         if let Some(signals) = Signals::receive(&socket)? {
             self.barrier.set_signals(signals);
         }
         for line in BufReader::new(socket).lines() {
             let since = SystemTime::now();
             match (serde_json::from_str(&line?)?, self.state()) {
-                (Report::Unsupported(cause), _) => return Ok(cause),
+                (Report::Unsupported(cause), _) => {
+                    info!(
+                        cause,
+                        "the disks are scanned for the app's files more often"
+                    );
+                    self.is_refused.store(true, Relaxed);
+                    self.set_state(State::Unwatched(cause));
+                }
+                (Report::Guessing, _) => {
+                    self.barrier.note_watching();
+                    self.changed.notify_one();
+                }
                 (Report::Failed(cause), _) => return Err(io::Error::other(cause)),
                 (Report::Write(write), _) => self.note_write(write),
-                (Report::Unlisted(change), _) => self.note_unlisted(change),
-                (Report::Flushed { quiet }, _) => self.barrier.note_flushed(quiet),
+                (Report::Unlisted(change, guessed), _) => self.note_unlisted(change, guessed),
+                (Report::Flushed { programs }, _) => self.barrier.note_flushed(programs),
                 (Report::Watching { refused }, State::Watching { since, .. }) => {
                     self.set_state(State::Watching { since, refused });
                 }
@@ -228,9 +228,11 @@ impl Watch {
         self.changed.notify_one();
     }
 
-    fn note_unlisted(&self, change: Unlisted) {
+    fn note_unlisted(&self, change: Unlisted, guessed: Option<SystemTime>) {
         let mut inventory = self.inventory.lock();
-        if inventory.queue_unlisted(change) {
+        if !guessed.is_some_and(|time| inventory.was_updating_at(time))
+            && inventory.queue_unlisted(change)
+        {
             self.barrier.note_undecided();
             self.changed.notify_one();
         }

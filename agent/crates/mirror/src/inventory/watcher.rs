@@ -5,14 +5,15 @@
 //! locks on a SQLite database.
 //!
 //! The watcher only listens, so it never delays a write. A response may wait for it: see `barrier`. It exits when the agent
-//! closes the socket.
+//! closes the socket. On a host that refuses fanotify, `fallback` takes its place.
 
+mod fallback;
 mod held;
 mod line;
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader};
+use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
@@ -21,17 +22,16 @@ use std::time::{Duration, Instant, SystemTime};
 
 use nix::errno::Errno;
 use nix::fcntl::AT_FDCWD;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
 use rustix::io::ioctl_fionread;
 
+use self::fallback::Fallback;
 use self::held::Held;
 use self::line::Line;
-use super::barrier::Signals;
 use super::entries::{Change, Entries, Event, path_of};
 use super::ledger::as_text;
+use super::programs::Programs;
 use super::protocol::{Doubt, HOLD, Report, Scope, Unlisted, Write, send};
-use super::quiet::Quiet;
 use super::sampling::{self, Sampling};
 use super::writers::{Writer, WriterKind, Writers};
 use super::{holdings, unclosed};
@@ -58,12 +58,11 @@ struct Watcher {
     group: Fanotify,
     /// `None` before Linux 5.9.
     entries: Option<Entries>,
-    agent: BufReader<UnixStream>,
     line: Line,
     scope: Scope,
     writers: Writers,
     sampling: Sampling,
-    quiet: Quiet,
+    programs: Programs,
     has_muted: bool,
     /// The widest [`Report::Unclear`] that has been sent in this period.
     doubt: Option<Doubt>,
@@ -79,46 +78,70 @@ struct Watcher {
 /// Connects to the agent's socket, and reports until that is closed.
 pub(super) fn run(socket: &Path) -> io::Result<()> {
     let agent = UnixStream::connect(socket)?;
+    let outcome = match open_group()? {
+        Ok(group) => Watcher::new(group, agent.try_clone()?)?.run(),
+        Err(cause) => Fallback::new(agent.try_clone()?)?.run(cause),
+    };
+    // The agent may be gone, and the exit code tells the failure anyway.
+    outcome.inspect_err(|error| drop(send(&agent, &Report::Failed(error.to_string()))))
+}
+
+/// The inner error says why this host allows no group.
+fn open_group() -> io::Result<Result<Fanotify, String>> {
     // An overflow would lose the app's events among those of any busy program.
     let flags = InitFlags::FAN_UNLIMITED_QUEUE | InitFlags::FAN_CLOEXEC | InitFlags::FAN_NONBLOCK;
     let opening = EventFFlags::O_RDONLY | EventFFlags::O_LARGEFILE | EventFFlags::O_NONBLOCK;
-    let watcher = match Fanotify::init(flags, opening) {
-        Ok(group) => Ok(Watcher::new(group, agent.try_clone()?)?),
-        Err(error) => Err(error),
-    };
-    let signals = watcher.iter().flat_map(|watcher| {
-        let line = watcher.line.agents_end.as_fd();
-        [line].into_iter().chain(watcher.groups())
-    });
-    Signals::send(&agent, &Vec::from_iter(signals))?;
-    let outcome = match watcher {
-        Ok(watcher) => watcher.run(),
+    let group = match Fanotify::init(flags, opening) {
         Err(error @ (Errno::EPERM | Errno::ENOSYS)) => {
-            let cause = format!("this host refuses fanotify ({})", error.desc());
-            Err(io::Error::new(io::ErrorKind::Unsupported, cause))
+            return Ok(Err(format!(
+                "this host refuses fanotify ({})",
+                error.desc()
+            )));
         }
-        Err(error) => Err(error.into()),
+        other => other?,
     };
-    match outcome {
-        Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-            send(&agent, &Report::Unsupported(error.to_string()))
+    let points = Mounts::read()?.writable;
+    let refused = mark_writes(&group, &points);
+    Ok(if refused.len() == points.len() {
+        let refused = refused.join(", ");
+        Err(format!("the kernel refuses to watch writes {refused}"))
+    } else {
+        Ok(group)
+    })
+}
+
+/// Returns the file systems that cannot be watched, each with the cause.
+fn mark_writes(group: &Fanotify, points: &[PathBuf]) -> Vec<String> {
+    let flags = MarkFlags::FAN_MARK_ADD | MarkFlags::FAN_MARK_FILESYSTEM;
+    let mut refused = Vec::new();
+    for point in points {
+        let mark = |mask| group.mark(flags, mask, AT_FDCWD, Some(point));
+        match mark(WRITES) {
+            // Linux 4 lacks the event of a start, and then only the file's owner tells whose a short program was.
+            Ok(()) => drop(mark(MaskFlags::FAN_OPEN_EXEC)),
+            Err(Errno::ENOENT) => {}
+            Err(error) => refused.push(format!("on {} ({error})", point.display())),
         }
-        // The agent may be gone, and the exit code tells the failure anyway.
-        other => other.inspect_err(|error| drop(send(&agent, &Report::Failed(error.to_string())))),
     }
+    refused
+}
+
+fn queues<'a>(group: &'a Fanotify, entries: Option<&'a Entries>) -> Vec<BorrowedFd<'a>> {
+    let entries = entries.map(Entries::descriptor);
+    [group.as_fd()].into_iter().chain(entries).collect()
 }
 
 impl Watcher {
     fn new(group: Fanotify, agent: UnixStream) -> io::Result<Self> {
+        let entries = Entries::open()?;
         Ok(Self {
+            line: Line::new(agent, &queues(&group, entries.as_ref()))?,
             group,
-            entries: Entries::open()?,
-            agent: BufReader::new(agent),
-            line: Line::new()?,
+            entries,
             scope: Scope::default(),
             writers: Writers::default(),
             sampling: Sampling::default(),
-            quiet: Quiet::default(),
+            programs: Programs::default(),
             has_muted: false,
             doubt: None,
             link_budget: LINK_BUDGET_MAX,
@@ -129,9 +152,8 @@ impl Watcher {
         })
     }
 
-    fn groups(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        let entries = self.entries.iter().map(Entries::descriptor);
-        [self.group.as_fd()].into_iter().chain(entries)
+    fn groups(&self) -> Vec<BorrowedFd<'_>> {
+        queues(&self.group, self.entries.as_ref())
     }
 
     fn run(mut self) -> io::Result<()> {
@@ -153,8 +175,9 @@ impl Watcher {
             self.report_held(now)?;
             let release = self.held.front().map(|held| held.since + HOLD);
             let wake = release.map_or(period_end, |release| release.min(period_end));
-            let [has_scope, needs_flush, has_events] =
-                self.wait(wake.saturating_duration_since(now))?;
+            let [has_scope, needs_flush, has_events] = self
+                .line
+                .wait(&self.groups(), wake.saturating_duration_since(now))?;
             if has_scope {
                 // The changes before an adoption must not count as covered.
                 self.read_backlog()?;
@@ -176,7 +199,8 @@ impl Watcher {
     /// Handles the events that are queued now, but does not chase later ones.
     fn read_backlog(&mut self) -> io::Result<()> {
         let queued = |group| ioctl_fionread(group).map(|bytes| bytes / EVENT_BYTES);
-        let counts = self.groups().map(queued).collect::<Result<Vec<_>, _>>()?;
+        let counts = self.groups().into_iter().map(queued);
+        let counts = counts.collect::<Result<Vec<_>, _>>()?;
         for (mut left, read) in counts
             .into_iter()
             .zip([Self::read_writes, Self::read_entries])
@@ -212,56 +236,22 @@ impl Watcher {
         Ok(events.len())
     }
 
-    /// Waits until the agent's socket, the line or a group is readable, and returns which of them are.
-    fn wait(&self, limit: Duration) -> io::Result<[bool; 3]> {
-        if !self.agent.buffer().is_empty() {
-            return Ok([true, false, false]);
-        }
-        let sockets = [self.agent.get_ref().as_fd(), self.line.own_end.as_fd()];
-        let sources = sockets.into_iter().chain(self.groups());
-        let mut sources = Vec::from_iter(sources.map(|it| PollFd::new(it, PollFlags::POLLIN)));
-        let limit = PollTimeout::try_from(limit + Duration::from_millis(1));
-        match poll(&mut sources, limit.map_err(io::Error::other)?) {
-            Ok(_) | Err(Errno::EINTR) => {
-                let is_readable = |source: &PollFd<'_>| source.any() == Some(true);
-                Ok([&sources[..1], &sources[1..2], &sources[2..]]
-                    .map(|it| it.iter().any(is_readable)))
-            }
-            Err(error) => Err(error.into()),
-        }
-    }
-
     /// Returns false once the agent has closed the socket.
     fn receive_scope(&mut self) -> io::Result<bool> {
-        let mut line = String::new();
-        if self.agent.read_line(&mut line)? == 0 {
+        let Some(scope) = self.line.receive_scope()? else {
             return Ok(false);
-        }
-        self.scope = serde_json::from_str(&line)?;
+        };
+        self.scope = scope;
         self.writers.forget_known();
         self.unmute_all()?;
         Ok(true)
     }
 
     fn mark_file_systems(&mut self) -> io::Result<()> {
-        let flags = MarkFlags::FAN_MARK_ADD | MarkFlags::FAN_MARK_FILESYSTEM;
         let mounts = Mounts::read()?;
         self.mount_points = mounts.points.into_iter().collect();
         let points = mounts.writable;
-        let mut refused = Vec::new();
-        for point in &points {
-            let mark = |mask| self.group.mark(flags, mask, AT_FDCWD, Some(point));
-            match mark(WRITES) {
-                // Linux 4 lacks the event of a start, and then only the file's owner tells whose a short program was.
-                Ok(()) => drop(mark(MaskFlags::FAN_OPEN_EXEC)),
-                Err(Errno::ENOENT) => {}
-                Err(error) => refused.push(format!("on {} ({error})", point.display())),
-            }
-        }
-        if refused.len() == points.len() {
-            let message = format!("the kernel refuses to watch writes {}", refused.join(", "));
-            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
-        }
+        let mut refused = mark_writes(&self.group, &points);
         if self.scope.adopts {
             let unmarked = match &mut self.entries {
                 Some(entries) => entries.mark(points),
@@ -276,11 +266,12 @@ impl Watcher {
                     && self.entries.as_ref().is_some_and(|it| it.hears(tree))
             };
             let heard = self.scope.covered.iter().filter(is_heard).cloned();
-            self.quiet.set_directories(heard.collect(), Instant::now());
+            self.programs
+                .set_directories(heard.collect(), SystemTime::now());
         }
         if self.refused.as_ref() != Some(&refused) {
             self.refused = Some(refused.clone());
-            send(self.agent.get_ref(), &Report::Watching { refused })?;
+            self.line.send(&Report::Watching { refused })?;
         }
         Ok(())
     }
@@ -302,7 +293,7 @@ impl Watcher {
                 .mark(flush, MaskFlags::empty(), AT_FDCWD, Some("/"))?;
         }
         self.entries.iter_mut().try_for_each(Entries::unmute_all)?;
-        self.quiet.note_unmuted(Instant::now());
+        self.programs.note_unmuted(SystemTime::now());
         Ok(())
     }
 
@@ -402,12 +393,13 @@ impl Watcher {
         let Some((path, owner)) = self.entries.as_ref().and_then(|it| it.resolve(event)) else {
             return Ok(());
         };
-        self.quiet.note_change(&path, Instant::now());
+        self.programs
+            .note_change(&path, event.kind(), SystemTime::now());
         let writer = self.writers.identify(event.pid, &self.scope).flatten();
         let entries = self.entries.as_mut();
         if let Some(muted) = entries.and_then(|it| it.charge(&path, writer.is_some(), &self.scope))
         {
-            self.quiet.note_muted(muted);
+            self.programs.note_muted(muted);
         }
         let writer =
             writer.filter(|it| it.kind != WriterKind::Deployment && !self.is_servers(it, owner));
@@ -426,7 +418,7 @@ impl Watcher {
                     is_directory: is_directory || path.to_str().is_none(),
                     path: as_text(&path).to_owned(),
                 };
-                send(self.agent.get_ref(), &Report::Unlisted(change))
+                self.line.send(&Report::Unlisted(change, None))
             }
             None => Ok(()),
         }
@@ -467,7 +459,7 @@ impl Watcher {
             return Ok(());
         }
         self.doubt = Some(doubt);
-        send(self.agent.get_ref(), &Report::Unclear(doubt))
+        self.line.send(&Report::Unclear(doubt))
     }
 
     fn report_name(
@@ -491,6 +483,6 @@ impl Watcher {
             time: SystemTime::now() - age,
             changed,
         };
-        send(self.agent.get_ref(), &Report::Write(write))
+        self.line.send(&Report::Write(write))
     }
 }

@@ -42,6 +42,11 @@ impl Mirror {
             && self.has_whole_server()
     }
 
+    /// Returns once [`Mirror::adopts`] has this result, as after the first snapshot.
+    pub(crate) async fn until_adopts(&self, is_on: bool) {
+        self.until(|| self.adopts() == is_on).await;
+    }
+
     /// Whether this node decides that now.
     pub(crate) fn decides_adoptions(&self) -> bool {
         self.adopts() && self.role() == Role::Writer

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::io;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 use super::Watcher;
 use crate::inspect::suggest::{self, Harmless};
 use crate::inventory::entries::path_of;
-use crate::inventory::protocol::{Doubt, HOLD, Report, send};
+use crate::inventory::protocol::{Doubt, HOLD, Report};
 use crate::inventory::writers::{Writer, WriterKind};
 use crate::inventory::{links, sampling};
 
@@ -35,7 +35,7 @@ impl Watcher {
     /// Reports the held files under their present names. They stay held, because another request may not have renamed its
     /// file yet.
     pub(super) fn flush(&mut self) -> io::Result<()> {
-        self.line.own_end.read_exact(&mut [0])?;
+        let flush = self.line.receive_flush()?;
         self.read_backlog()?;
         let mut all = std::mem::take(&mut self.held);
         let newest = all
@@ -56,8 +56,9 @@ impl Watcher {
         self.line.has_news = all.iter().any(|held| held.may_be_data);
         self.held = all;
         self.line.set(self.line.has_news)?;
-        let quiet = self.quiet.durations(Instant::now());
-        send(self.agent.get_ref(), &Report::Flushed { quiet })
+        let list = || self.programs.heard(flush.since, SystemTime::now());
+        let programs = flush.lists_programs.then(list);
+        self.line.send(&Report::Flushed { programs })
     }
 
     /// A temporary file counts, but one in a cache stays there.
@@ -140,7 +141,7 @@ impl Watcher {
     }
 }
 
-fn change_time(metadata: &fs::Metadata) -> SystemTime {
+pub(super) fn change_time(metadata: &fs::Metadata) -> SystemTime {
     let seconds = metadata.ctime().try_into().unwrap_or_default();
     let nanoseconds = metadata.ctime_nsec().try_into().unwrap_or_default();
     SystemTime::UNIX_EPOCH + Duration::new(seconds, nanoseconds)
