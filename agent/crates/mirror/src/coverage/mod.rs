@@ -441,7 +441,7 @@ impl Inspector {
             .collect();
         let inventory = self.inventory.lock();
         inventory.covered.describe(&mut scope);
-        scope.adopts = inventory.adoption.is_some();
+        scope.adopts = inventory.adopts;
         scope.will_adopt = scope.adopts || self.settings.mirror && self.settings.may_adopt_paths();
         scope
     }
@@ -625,7 +625,7 @@ impl Inspector {
         for file in files.written.iter().filter(|file| roots.contain(file)) {
             inventory.note_file(file, Evidence::Changed);
         }
-        if inventory.adoption.is_some() {
+        if inventory.adopts {
             // The watcher hears of no write through a memory map, and of none that came before its start.
             let mut open = usage.stores.clone();
             if self.settings.replicates_sqlite_files() {

@@ -14,7 +14,7 @@ use super::{Inspector, servers};
 use crate::inspect::app::Hidden;
 use crate::inspect::findings;
 use crate::inventory::observer::Observer;
-use crate::inventory::{self, Adoption, Barrier, Scope};
+use crate::inventory::{self, Barrier, Scope};
 use crate::node::Mirror;
 use basic_agent_cluster::advice;
 use basic_agent_cluster::backups::unreplicated;
@@ -295,16 +295,10 @@ impl Worker {
     }
 
     fn choose_evidence(&mut self) {
-        let is_watched = self.observer.as_ref().is_some_and(Observer::can_watch);
         let adopts = self.adopter.as_ref().is_some_and(Adopter::is_on);
         self.barrier.set_on(adopts);
-        let adoption = adopts.then_some(if is_watched {
-            Adoption::Watched
-        } else {
-            Adoption::Unwatched
-        });
-        let before = std::mem::replace(&mut self.inspector.inventory.lock().adoption, adoption);
-        if before != adoption
+        let before = std::mem::replace(&mut self.inspector.inventory.lock().adopts, adopts);
+        if before != adopts
             && let Some(observer) = &mut self.observer
         {
             observer.set_scope(self.inspector.scope(&self.configured));

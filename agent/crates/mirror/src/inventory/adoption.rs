@@ -9,15 +9,6 @@ use basic_os::host::{listing, names};
 use super::ledger::OPEN_MAX;
 use super::{Evidence, Inventory, Obstacle, Unlisted};
 
-/// What the inventory rests on while the cluster adopts written paths.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Adoption {
-    /// Only writes count.
-    Watched,
-    /// The watcher cannot tell who writes, and reports only the changes during requests. So the scans' findings count too.
-    Unwatched,
-}
-
 /// Why a written file stays with the mirror.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Verdict {
@@ -31,10 +22,10 @@ impl Inventory {
     /// The written files that are neither replicated nor dismissed, and have no verdict. The caller must decide them.
     pub(crate) fn undecided_files(&mut self) -> Vec<PathBuf> {
         let queued = std::mem::take(&mut self.written);
-        let sightings = self.ledger.sightings().filter(|sighting| {
-            let is_written = matches!(sighting.evidence, Evidence::Written { .. });
-            is_written || self.adoption == Some(Adoption::Unwatched)
-        });
+        let sightings = self
+            .ledger
+            .sightings()
+            .filter(|sighting| matches!(sighting.evidence, Evidence::Written { .. }));
         let files = sightings.map(|sighting| &sighting.file).chain(&queued);
         let undecided = files.filter(|file| self.is_undecided(file));
         BTreeSet::from_iter(undecided)
@@ -45,7 +36,7 @@ impl Inventory {
 
     /// Returns whether the file needs a decision.
     pub(super) fn queue_decision(&mut self, file: &Path) -> bool {
-        let is_due = self.adoption.is_some() && !names::is_code(file) && self.is_undecided(file);
+        let is_due = self.adopts && !names::is_code(file) && self.is_undecided(file);
         if is_due && self.written.len() < OPEN_MAX {
             self.written.insert(file.to_owned());
         }
@@ -55,7 +46,7 @@ impl Inventory {
     /// Returns whether the change needs a decision. One in an adopted path may have come just before the adoption.
     pub(super) fn queue_unlisted(&mut self, change: Unlisted) -> bool {
         let path = &change.path;
-        let is_due = self.adoption.is_some()
+        let is_due = self.adopts
             && (self.covered.is_adopted(path) || !self.covered.contains(path))
             && !self.is_dismissed(path);
         if is_due && self.unlisted.len() < OPEN_MAX {

@@ -55,7 +55,6 @@ use tracing::{debug, warn};
 
 use crate::inspect::suggest::{self, Harmless};
 use crate::update;
-pub use adoption::Adoption;
 pub(crate) use adoption::Verdict;
 pub(crate) use barrier::Barrier;
 use basic_os::host::{listing, names};
@@ -104,8 +103,8 @@ pub struct Inventory {
     saved: Ledger,
     /// A file of the program in each replicated directory that has one.
     replicated_code: Vec<(PathBuf, Proof)>,
-    /// Set while the cluster adopts the paths that the app writes to.
-    pub adoption: Option<Adoption>,
+    /// The cluster adopts the paths that the app writes to, so only writes count.
+    pub adopts: bool,
     /// The data files that have been written since the last decision. The ledger keeps only a few of each place.
     written: BTreeSet<PathBuf>,
     /// The same for the paths that the app has removed, and the directories that it has moved in.
@@ -131,7 +130,7 @@ impl Inventory {
             ledger: saved.clone(),
             saved,
             replicated_code: Vec::new(),
-            adoption: None,
+            adopts: false,
             written: BTreeSet::new(),
             unlisted: BTreeSet::new(),
             verdicts: BTreeMap::new(),
@@ -207,7 +206,7 @@ impl Inventory {
             }
             // A word in a longer name, as in `tmp-orders`, is too weak a reason to risk data. Adopting a cache only costs time.
             Some((place, Harmless::Cache | Harmless::Temporary))
-                if self.adoption.is_some()
+                if self.adopts
                     && place != file
                     && !names::is_disposable_name(names::file_name(&place)) =>
             {
@@ -262,7 +261,7 @@ impl Inventory {
         if let Some(place) = self.ledger.place_around(file) {
             self.ledger.note_open(place, file, evidence);
             // The place may be known only for files that are left to the mirror.
-            return self.adoption.is_some() && !self.verdicts.contains_key(file);
+            return self.adopts && !self.verdicts.contains_key(file);
         } else if self.ledger.is_full() {
             return false;
         } else if let Some(place) = self
@@ -393,7 +392,7 @@ impl Inventory {
     fn reported_places(&self) -> Vec<(&Path, &Sighting)> {
         let is_reported = |sighting: &&Sighting| {
             let is_delayed = matches!(self.verdicts.get(&sighting.file), Some(Verdict::Delayed(_)));
-            self.adoption.is_none() || is_delayed || self.is_dismissed(&sighting.file)
+            !self.adopts || is_delayed || self.is_dismissed(&sighting.file)
         };
         let places = self.ledger.sightings_by_place();
         places

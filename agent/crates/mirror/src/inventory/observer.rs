@@ -14,7 +14,7 @@ use tracing::warn;
 use super::protocol::Doubt;
 use super::scan::Scan;
 use super::watch::{State, Watch};
-use super::{Adoption, Barrier, Clues, Inventory, Scope};
+use super::{Barrier, Clues, Inventory, Scope};
 use crate::inspect::account::Account;
 
 /// The scan also finds what a person has copied to the host, or what the app has written while no agent ran.
@@ -70,7 +70,7 @@ impl Observer {
     /// Starts a scan for the accounts of the running app, if one is due.
     pub(crate) fn scan_if_due(&mut self, mut accounts: Vec<Account>, mut clues: Clues) {
         // The mirror has the files that a scan would find, and the next write to them is seen.
-        let is_needless = self.inventory.lock().adoption == Some(Adoption::Watched);
+        let is_needless = self.inventory.lock().adopts;
         accounts.retain(|account| !is_needless && Scan::is_useful(account, self.watch.is_some()));
         self.has_accounts = !accounts.is_empty();
         if let Some(ended) = self.scanning.take_if(|thread| thread.is_finished()) {
@@ -139,8 +139,8 @@ impl Observer {
         self.watch.is_some()
     }
 
-    /// Whether the app's writes are watched, or will be once the watcher has started.
-    pub(crate) fn can_watch(&self) -> bool {
+    /// Whether the watcher knows who writes, or will once it has started.
+    fn can_watch(&self) -> bool {
         self.watch
             .as_ref()
             .is_some_and(|watch| watch.is_supported())
@@ -177,7 +177,7 @@ impl Observer {
             ),
         };
         let inventory = self.inventory.lock();
-        if inventory.adoption == Some(Adoption::Watched) {
+        if inventory.adopts {
             return format!("{text}; the cluster adopts the paths that they write to");
         }
         let ledger = &inventory.ledger;

@@ -370,7 +370,7 @@ fn the_files_that_an_app_compiles_are_one_place() {
 fn with_adoption_only_a_write_counts_and_only_an_obstacle_is_reported() {
     let disk = Disk::with(&["site/app.py", "old/scans/a.pdf"]);
     let mut inventory = disk.inventory("");
-    inventory.adoption = Some(Adoption::Watched);
+    inventory.adopts = true;
     let account = "shop".to_owned();
     inventory.note_open(
         &disk.top.join("old/scans/a.pdf"),
@@ -419,7 +419,7 @@ fn every_written_file_beside_code_gets_a_decision() {
     let names = files.iter().map(String::as_str).chain(["site/index.php"]);
     let disk = Disk::with(&Vec::from_iter(names));
     let mut inventory = disk.inventory("");
-    inventory.adoption = Some(Adoption::Watched);
+    inventory.adopts = true;
     for file in &files {
         disk.report(&mut inventory, file, false);
         assert!(inventory.awaits_decision(&disk.top.join(file)), "{file}");

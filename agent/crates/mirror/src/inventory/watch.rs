@@ -188,10 +188,7 @@ impl Watch {
             let since = SystemTime::now();
             match (serde_json::from_str(&line?)?, self.state()) {
                 (Report::Unsupported(cause), _) => {
-                    info!(
-                        cause,
-                        "the disks are scanned for the app's files more often"
-                    );
+                    info!(cause, "the watcher cannot tell which process writes");
                     self.is_refused.store(true, Relaxed);
                     self.set_state(State::Unwatched(cause));
                 }

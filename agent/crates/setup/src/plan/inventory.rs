@@ -7,7 +7,7 @@ use std::sync::Arc;
 use basic_agent_mirror::coverage::{Inspector, is_dismissed};
 use basic_agent_mirror::inspect::app::Hidden;
 use basic_agent_mirror::inventory::scan::Scan;
-use basic_agent_mirror::inventory::{self, Adoption, Inventory};
+use basic_agent_mirror::inventory::{self, Inventory};
 use basic_agent_mirror::system::apt;
 use basic_agent_types::finding::Finding;
 use basic_agent_types::inspection::{InventoryClass as Class, InventoryEntry as Entry};
@@ -54,7 +54,7 @@ pub(super) fn describe(request: &Request, plan: &mut Plan, node: &NewNode) {
 }
 
 fn list(request: &Request, plan: &mut Plan, preview: Preview) {
-    if preview.inventory.lock().adoption.is_some() {
+    if preview.inventory.lock().adopts {
         // The mirror copies what the plan has not chosen, so nothing is left out, and no scan has to be complete.
         plan.found(
             "data",
@@ -90,7 +90,7 @@ impl Preview {
             .lock()
             .set_dismissed(&node.settings.dismiss);
         let adopts = node.settings.mirror && node.settings.may_adopt_paths() && apt::is_present();
-        inspector.inventory.lock().adoption = adopts.then_some(Adoption::Watched);
+        inspector.inventory.lock().adopts = adopts;
         let hidden = inspector.sample().err();
         let scans = plan.scans.all();
         for scan in &scans {

@@ -1,7 +1,7 @@
 //! The watcher on a host that refuses fanotify, as most containers do. It uses inotify, and only where the cluster adopts paths.
 //!
 //! inotify does not tell who has changed a file. So this reports only what a response must wait for: the `changes` during
-//! its request of which the app is among the `suspects`, unless they are a part of `updates` of code. The scans find the app's other files later.
+//! its request of which the app is among the `suspects`, unless they are a part of `updates` of code. The mirror copies the app's other files.
 
 mod changes;
 mod suspects;
