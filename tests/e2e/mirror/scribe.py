@@ -109,13 +109,13 @@ def change(host, method, path, other=""):
 
 def rearrange(host):
     """Changes `OLD_FILES` without writing any."""
-    assert change(host, "DELETE", "/data/purged/album/")
-    assert change(host, "MOVE", "/data/moved/from", "/data/moved/to")
-    assert change(host, "MOVE", "/data/renamed/old", "/data/renamed/new")
-    assert change(host, "LINK", "/data/linked/new", "old")
-    assert change(host, "DELETE", "/srv/shop/install.flag")
-    assert change(host, "DELETE", "/srv/shop/exports")
-    assert change(host, "DELETE", "/data/single/old")
+    change(host, "DELETE", "/data/purged/album/")
+    change(host, "MOVE", "/data/moved/from", "/data/moved/to")
+    change(host, "MOVE", "/data/renamed/old", "/data/renamed/new")
+    change(host, "LINK", "/data/linked/new", "old")
+    change(host, "DELETE", "/srv/shop/install.flag")
+    change(host, "DELETE", "/srv/shop/exports")
+    change(host, "DELETE", "/data/single/old")
 
 
 def assert_rearranged(host):

@@ -80,7 +80,9 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
         cd /data/orders; echo old >open.jsonl; : >open.jsonl; chown shop open.jsonl""")
     for number in range(9):
         scribe.store(first, f"/srv/shop/compiled{number}.py", "code")
-    assert [file for file in files if not scribe.store(first, file, "last")] == []
+    # A response is marked as pending if one standby is slow. Its file must survive all the same.
+    for file in files:
+        scribe.store(first, file, "last")
     scribe.rearrange(first)
     first.sh("rm /srv/shop/compiled*.py")
     first.sh("echo unsent >/data/later/0.txt; sync /data/later/0.txt")
