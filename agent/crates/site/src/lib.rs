@@ -6,7 +6,8 @@
 //! - `files`: the server's files as they travel to another host.
 //! - `renewal`: what the programs that renew its certificates need there.
 //! - `listeners`: the other ports, and which of all addresses work only on one host.
-//! - `firewall`, `openings`, `bans`: who can reach the site, and where a cluster would admit new clients.
+//! - `firewall`, `openings`, `bans`: who can reach the site, and where a cluster would admit new clients. `address_set`
+//!   holds the clients that a rule names.
 //! - `error`: why something on the host cannot be described.
 //!
 //! What the running agent does:
@@ -19,6 +20,7 @@
 //!
 //! The decisions of `--public` are in the crate `setup`.
 
+mod address_set;
 pub mod bans;
 mod boot_rules;
 pub mod caddy_check;

@@ -22,6 +22,8 @@ pub struct Listener {
     pub address: SocketAddr,
     /// The port inside the container, if the engine publishes this one.
     pub target: Option<u16>,
+    /// Its container does not run here, and its file names no IP address. The engine may keep it on loopback.
+    pub is_ip_unknown: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -86,6 +88,7 @@ impl Listener {
                     owner: owner.clone(),
                     address,
                     target: None,
+                    is_ip_unknown: false,
                 })
             }
             _ => None,
@@ -123,6 +126,7 @@ impl Listener {
                     .map(|(address, _)| address);
                 let mut addresses =
                     Vec::from_iter(published.filter(|address| Some(address.port()) == port.port()));
+                let is_ip_unknown = addresses.is_empty() && port.host_ip.is_empty();
                 if addresses.is_empty() {
                     addresses.extend(port.port().map(|number| SocketAddr::new(ip, number)));
                 }
@@ -130,6 +134,7 @@ impl Listener {
                     owner: owner.clone(),
                     address,
                     target: Some(port.target),
+                    is_ip_unknown,
                 }));
             }
         }
@@ -215,7 +220,7 @@ pub fn addresses(
     }
     let outward = listeners
         .iter()
-        .filter(|listener| !listener.address.ip().is_loopback());
+        .filter(|listener| !listener.is_ip_unknown && !listener.address.ip().is_loopback());
     for listener in outward {
         let is_entry = [HTTP, HTTPS].contains(&listener.port()) || listener.target == Some(HTTPS);
         add(

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 
 use super::{Family, Firewall, Hook, Packet, Test};
-use crate::bans::{AddressSet, Bans, parse_range};
+use crate::address_set::{AddressSet, Bans, parse_range};
 
 /// Each range costs a walk through all rules. A ban of one client makes two.
 const RANGES_MAX: usize = 10_000;

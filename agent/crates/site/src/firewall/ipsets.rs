@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::bans::{AddressSet, parse_range};
+use crate::address_set::{AddressSet, parse_range};
 
 /// A larger set is a public block list. It would crowd out the host's own bans, of which only so many are shared.
 const ENTRIES_MAX: usize = 2000;

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use super::ipsets::Sets;
 use super::{Family, Hook, Rule, Table, Test, Verdict};
-use crate::bans::{AddressSet, parse_range};
+use crate::address_set::{AddressSet, parse_range};
 
 pub(super) fn names_set(text: &str) -> bool {
     text.split_whitespace().any(|word| word == "--match-set")

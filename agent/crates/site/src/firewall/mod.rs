@@ -21,7 +21,7 @@ use basic_os::process::is_executable;
 use basic_os::program::Program;
 use serde::{Deserialize, Serialize};
 
-use super::bans::AddressSet;
+use super::address_set::AddressSet;
 
 /// The agent's table of nftables. It is no part of the host's firewall.
 pub(crate) const OWN_TABLE: &str = "basic_agent";

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use serde_json::Value;
 
 use super::{Family, Hook, OWN_TABLE, Rule, Table, Test, Verdict};
-use crate::bans::{AddressSet, parse_range};
+use crate::address_set::{AddressSet, parse_range};
 
 /// The tables in which an engine accepts its own ports.
 const OF_ENGINES: [&str; 2] = ["docker-bridges", "netavark"];

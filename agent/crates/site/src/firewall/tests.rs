@@ -134,7 +134,7 @@ proptest::proptest! {
 }
 
 fn is_banned(firewall: &Firewall, client: &str, port: u16) -> bool {
-    let client = crate::bans::parse_range(client).unwrap();
+    let client = crate::address_set::parse_range(client).unwrap();
     firewall.bans([port])[&port].contains(*client.start())
 }
 
@@ -237,7 +237,7 @@ fn an_allow_list_leaves_out_every_other_public_client_and_no_private_one() {
         -A INPUT -p tcp -m tcp --dport 80 -j ACCEPT",
     );
     let is_unlisted = |client: &str, port| {
-        let client = crate::bans::parse_range(client).unwrap();
+        let client = crate::address_set::parse_range(client).unwrap();
         firewall.unlisted([port])[&port].contains(*client.start())
     };
     assert!(is_unlisted("198.51.100.7", 443) && is_unlisted("203.0.113.1", 443));
