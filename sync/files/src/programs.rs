@@ -1,4 +1,4 @@
-//! Tells the paths that programs have added or removed from those of a person's import or purge. No IO.
+//! Tells the paths that programs have added or removed from those of an import or a purge. No IO.
 //!
 //! inotify does not say who has caused an event. A [`Discovery`](crate::Discovery) may know.
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::entry::{Key, parents};
 
-/// A change that a request may have made, because no person's command has.
+/// A change that a request may have made, because no command of a person or a schedule has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgramChange {
     /// An absolute path.

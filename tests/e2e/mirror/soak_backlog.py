@@ -1,4 +1,4 @@
-"""Visitors upload while an operator's import is being copied, and the writer ends meanwhile."""
+"""Visitors upload while an import is being copied, and the writer ends meanwhile."""
 
 import itertools
 import threading
@@ -10,21 +10,38 @@ import pytest
 
 from harness.steps.systemd import wait_writer
 from harness.support import wait
+from lifecycle.steps import CONFIG
 from mirror import scribe
 from mirror.servers import wait_settled
 
 FILES = 24_000
 ALBUMS = f"""import os
 for number in range({FILES}):
-    os.makedirs(f"/var/tmp/albums/{{number // 1000}}", exist_ok=True)
-    with open(f"/var/tmp/albums/{{number // 1000}}/{{number}}.jpg", "wb") as file:
+    os.makedirs(f"/var/cache/albums/{{number // 1000}}", exist_ok=True)
+    with open(f"/var/cache/albums/{{number // 1000}}/{{number}}.jpg", "wb") as file:
         file.write(os.urandom(4000))
 """
+COPY = "cp -r /var/cache/albums /data/photos"
+TASK = f"[Service]\nType=oneshot\nUser=shop\nExecStart={COPY}\n"
+JOB = f"""[jobs.import]
+command = {COPY.split()}
+schedule = "0 0 29 2 *"
+"""
+IMPORTS = {
+    "login": COPY,
+    "unit": "systemctl start import",
+    "systemd-run": f"systemd-run --wait {COPY}",
+    "job": "basic-agent jobs run import",
+}
+
+
+def count_photos(host):
+    return int(host.sh("find /data/photos -name '*.jpg' | wc -l"))
 
 
 def report(moment, hosts):
     """Prints and returns how many of the imported files each host has."""
-    counts = [int(host.sh("find /data/photos -name '*.jpg' | wc -l")) for host in hosts]
+    counts = [count_photos(host) for host in hosts]
     print(f"{moment}, at {time.monotonic():.1f} s: {counts}")
     return counts
 
@@ -57,11 +74,17 @@ def uploads(entry):
             visitor.result()
 
 
-@pytest.mark.parametrize("end", ["power-loss", "restart"])
-def test_uploads_go_on_before_an_import_is_copied(hosts, end):
+@pytest.mark.parametrize(
+    ("importer", "end"), [("login", "restart"), *((name, "power-loss") for name in IMPORTS)]
+)
+def test_uploads_go_on_before_an_import_is_copied(hosts, importer, end):
     first, *others = everything = hosts(3)
     scribe.install(first)
+    first.write("/etc/systemd/system/import.service", TASK)
     scribe.cluster(everything)
+    for host in everything:
+        host.write("/run/job.toml", JOB)
+        host.sh(f"cat /run/job.toml >>{CONFIG}; systemctl reload basic-agent")
     first.sh("install -d -o shop /data/photos")
     first.write("/run/albums.py", ALBUMS)
     first.sh("python3 /run/albums.py")
@@ -77,7 +100,8 @@ def test_uploads_go_on_before_an_import_is_copied(hosts, end):
         # The watcher must have heard the directory for some seconds.
         wait_uploads(60)
         report("before the import", others)
-        first.sh("cp -r /var/tmp/albums /data/photos")
+        first.sh(IMPORTS[importer])
+        wait(lambda: count_photos(first) == FILES)
         report("after the import", others)
         wait_uploads(10)
         assert min(report("before the writer's end", others)) < FILES

@@ -45,6 +45,8 @@ use self::output::{OnLine, Unconfirmed};
 use self::units::UnitRun;
 use crate::life_cycle::{LifeCycle, STABLE_AFTER};
 
+/// A run of a scheduled job has its name in this variable. No response waits for the files of such a process.
+pub const JOB_VARIABLE: &str = "BASIC_JOB";
 const APP_BACKOFF: RetryPolicy =
     RetryPolicy::unlimited(Duration::from_millis(250), Duration::from_secs(30));
 const BACKOFF: RetryPolicy =
@@ -531,6 +533,9 @@ impl Service {
         }
         if let Some(path) = own.environment_file {
             variables.extend(load_variables(path).await?);
+        }
+        if self.kind == ServiceKind::Job && self.has_schedule {
+            variables.extend([(JOB_VARIABLE.into(), self.name.as_str().into())]);
         }
         options.directory = own.working_dir.or(options.directory);
         Ok(Launch {

@@ -1,6 +1,6 @@
 //! Remembers which paths programs have added, renamed or removed in each replicated directory. No IO.
 //!
-//! The commands that a person runs do not count. So a response need not wait for an operator's import.
+//! The commands that a person or a schedule runs do not count. So a response need not wait for an import.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};

@@ -57,7 +57,7 @@ pub(super) struct Flush {
     pub(super) lists_programs: bool,
 }
 
-/// The paths that anything but people's commands has added, renamed or removed in a replicated directory.
+/// The paths that anything but the commands of people and schedules has added, renamed or removed in a replicated directory.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Heard {
     /// Changes up to this time may be missing.

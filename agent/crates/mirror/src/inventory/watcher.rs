@@ -387,15 +387,20 @@ impl Watcher {
 
     /// Only an identified process of the app causes an adoption, because an operator removes files of the app's account too.
     fn handle_entry(&mut self, event: &Event) -> io::Result<()> {
-        if self.writers.is_bystander(event.pid, &self.scope) {
+        let is_bystander = self.writers.is_bystander(event.pid, &self.scope);
+        let writer = self.writers.identify(event.pid, &self.scope).flatten();
+        if is_bystander && writer.is_none() {
             return Ok(());
         }
         let Some((path, owner)) = self.entries.as_ref().and_then(|it| it.resolve(event)) else {
             return Ok(());
         };
+        // A job's new places are adopted, but no response waits for its import.
+        if is_bystander && self.scope.covers(&path) {
+            return Ok(());
+        }
         self.programs
             .note_change(&path, event.kind(), SystemTime::now());
-        let writer = self.writers.identify(event.pid, &self.scope).flatten();
         let entries = self.entries.as_mut();
         if let Some(muted) = entries.and_then(|it| it.charge(&path, writer.is_some(), &self.scope))
         {

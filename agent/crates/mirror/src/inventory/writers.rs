@@ -1,7 +1,10 @@
 //! Tells the watcher whose process has caused an event.
 
 use std::collections::HashMap;
+use std::fs;
+use std::path::Path;
 
+use basic_agent_app::service::JOB_VARIABLE;
 use basic_os::host::process::Process;
 
 use super::protocol::Scope;
@@ -14,7 +17,7 @@ pub(super) struct Writers {
     known: HashMap<i32, Option<Writer>>,
     /// The same for those that have started in this period, and in the one before.
     started: [HashMap<i32, Option<Writer>>; 2],
-    /// Whether a process is a person's command or the agent, in the same two periods.
+    /// Whether a process serves no request, in the same two periods.
     bystanders: [HashMap<i32, bool>; 2],
 }
 
@@ -54,20 +57,28 @@ impl Writers {
         self.known.remove(&pid);
         let process = Process::of(pid.cast_unsigned());
         let writer = process.as_ref().and_then(|it| writer_of(it, scope));
-        // A process that the agent has just started still has the agent's name.
-        let is_person = matches!(writer, Some(None)) && process.is_some_and(|it| is_persons(&it));
-        self.bystanders[0].insert(pid, is_person);
+        // A process that the agent has just started still has the agent's name and variables, so it is judged again later.
+        let is_bystander = (process.zip(writer.as_ref()))
+            .is_some_and(|(process, writer)| is_command(&process, writer.as_ref(), scope));
+        for period in &mut self.bystanders {
+            period.remove(&pid);
+        }
+        self.bystanders[0].extend(is_bystander.then_some((pid, true)));
         self.started[0].extend(writer.map(|writer| (pid, writer)));
     }
 
-    /// Whether a process certainly serves no request: it is a person's command, or the agent itself.
+    /// Whether a process certainly serves no request: it is a command that runs by itself, or the agent.
     pub(super) fn is_bystander(&mut self, pid: i32, scope: &Scope) -> bool {
         if let Some(known) = self.bystanders.iter().find_map(|period| period.get(&pid)) {
             return *known;
         }
-        let is_bystander = matches!(self.identify(pid, scope), Some(None))
-            && Process::of(pid.cast_unsigned())
-                .is_some_and(|process| is_persons(&process) || process.name == "basic-agent");
+        let found = self
+            .identify(pid, scope)
+            .zip(Process::of(pid.cast_unsigned()));
+        let is_bystander = found.is_some_and(|(writer, process)| {
+            writer.is_none() && process.name == "basic-agent"
+                || is_command(&process, writer.as_ref(), scope)
+        });
         self.bystanders[0].insert(pid, is_bystander);
         is_bystander
     }
@@ -129,15 +140,52 @@ fn writer_of(process: &Process, scope: &Scope) -> Option<Option<Writer>> {
     })
 }
 
-/// Whether it runs in a login session, and neither in a service nor in a container. Without PAM, a session stays in sshd's unit.
-fn is_persons(process: &Process) -> bool {
-    process.unit().is_none_or(|unit| unit == "ssh.service")
-        && !process.has_other_namespace("mnt")
-        && process.is_alive()
+/// Whether a person or a schedule has started it. A request may wait for any other process, such as a worker or a container.
+fn is_command(process: &Process, writer: Option<&Writer>, scope: &Scope) -> bool {
+    let is_job = || process.environment().iter().any(|it| it.0 == JOB_VARIABLE);
+    // Without PAM, a login session stays in sshd's unit.
+    let is_command = match process.unit().filter(|unit| unit != "ssh.service") {
+        None => writer.is_none() && !process.has_other_namespace("mnt"),
+        Some(unit) if scope.units.contains(&unit) => false,
+        Some(unit) if unit == scope.agent_unit => is_job(),
+        Some(unit) => scope.schedulers.contains(&unit) || writer.is_none() && runs_once(&unit),
+    };
+    is_command && !process.has_other_namespace("pid") && process.is_alive()
+}
+
+/// Whether `systemd-run` has made the unit, or the team has written it for a task. Asking systemd could delay the responses.
+fn runs_once(unit: &str) -> bool {
+    let file = Path::new("/etc/systemd/system").join(unit);
+    Path::new("/run/systemd/transient").join(unit).exists()
+        || fs::read_to_string(file).is_ok_and(|text| leaves_no_process(&text))
+}
+
+fn leaves_no_process(unit_file: &str) -> bool {
+    let has = |start: &str| unit_file.lines().any(|it| it.trim().starts_with(start));
+    has("Type=oneshot") && !has("RemainAfterExit") && !has("KillMode")
 }
 
 /// Whether it is the agent, a helper that the agent has started as /proc/self/exe, or a server. A process that is just
 /// starting still has its parent's name.
 fn is_agents_own(process: &Process) -> bool {
     matches!(&*process.name, "basic-agent" | "exe") || Service::of_program(&process.name).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_unit_that_ends_with_its_command_is_a_task() {
+        for (settings, expected) in [
+            ("Type=oneshot\nUser=shop", true),
+            ("Type=oneshot\nRemainAfterExit=yes", false),
+            ("Type=oneshot\nKillMode=process", false),
+            ("#Type=oneshot", false),
+            ("Type=forking", false),
+        ] {
+            let text = format!("[Service]\n{settings}\nExecStart=/usr/local/bin/import\n");
+            assert_eq!(leaves_no_process(&text), expected, "{settings}");
+        }
+    }
 }
