@@ -33,7 +33,7 @@ pub const MAIL_RELAYS: [&str; 4] = [
 ];
 /// A host may need such a service for its network or its operator, as with a VPN, a resolver or a monitoring agent.
 const HOSTS_SECTIONS: [&str; 3] = ["admin", "kernel", "net"];
-/// Their containers belong to the host.
+/// Their containers belong to the host, also if the team has installed them by hand.
 const ENGINES: [&str; 3] = ["containerd.service", "docker.service", "podman.service"];
 
 pub(crate) type Services = BTreeSet<String>;
@@ -57,7 +57,9 @@ pub(crate) fn enabled(
     let mut services = Services::new();
     for unit in at_boot() {
         let is_own = is_teams_unit(&unit, &is_teams);
-        let counts = if known.contains(&unit) {
+        let counts = if ENGINES.contains(&&*unit) {
+            false
+        } else if known.contains(&unit) {
             true
         } else if is_own || !basic.contains(&unit) {
             property(&unit, "SubState")? == "running" && (is_own || is_movable(&unit, dismissed)?)
@@ -71,7 +73,7 @@ pub(crate) fn enabled(
 
 /// Whether a package's service can run on any writer. A database server needs its own replication, and so has no provider here.
 fn is_movable(unit: &str, dismissed: &[String]) -> Result<bool> {
-    if ENGINES.contains(&unit) || MAIL_RELAYS.contains(&unit) {
+    if MAIL_RELAYS.contains(&unit) {
         return Ok(false);
     }
     let packages = dpkg::providers(&[file_name_of(unit)].into(), &BTreeSet::new())?;

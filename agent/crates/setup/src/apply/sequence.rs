@@ -65,7 +65,7 @@ pub(crate) fn plan(facts: &Facts, intent: &Intent) -> Result<Sequence, Vec<Refus
     sequence.add(Stage::Agent, [Step::Task(Task::LeaveWork { lines })]);
     sequence.add(Stage::Agent, intent.recovery.iter().cloned());
     match &intent.service {
-        Some(service) => sequence.start(facts, service, intent.is_first, bystanders),
+        Some(service) => sequence.start(facts, service, intent, bystanders),
         None if bystanders.is_empty() => {}
         None => sequence
             .by_hand
@@ -152,14 +152,17 @@ impl Sequence {
         &mut self,
         facts: &Facts,
         service: &ServiceIntent,
-        is_first: bool,
+        intent: &Intent,
         bystanders: Vec<String>,
     ) {
         self.add(
             Stage::Agent,
             service.files.barriers().map(|it| it.step(facts)),
         );
-        let data = Step::Task(Task::ManageData(service.data.clone()));
+        let is_first = intent.is_first;
+        let mut data = service.data.clone();
+        data.was_server = is_first && intent.recovery.is_empty();
+        let data = Step::Task(Task::ManageData(data));
         self.add(Stage::Agent, [data, Step::EnableAgent(EnableAgent)]);
         let stage = if is_first {
             Stage::Agent

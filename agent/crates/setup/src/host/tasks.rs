@@ -239,11 +239,14 @@ pub(super) fn revert(
         (Task::ManageData(data), Reason::Uninstall(Role::Writer)) => {
             check_redis_snapshot(data)?;
             release_data(host, data)?;
-            timers::set_gates(&Default::default())?;
-            services::release()?;
-            Ok(cron::remove_gate().map(done)?)
+            release_schedules().map(done)
         }
-        (Task::ManageData(data), Reason::Uninstall(Role::Standby)) if cron::has_gate() => {
+        (Task::ManageData(data), Reason::Failure) if data.was_server => {
+            let mut notes = note_failure(release_data(host, data));
+            notes.extend(note_failure(release_schedules()));
+            Ok(notes)
+        }
+        (Task::ManageData(data), _) if cron::has_gate() => {
             let mut notes = note_failure(release_data(host, data));
             notes.push(format!("note: cron starts no command on this host, because it has the cluster's crontabs. To use cron again, remove those, and the agent's lines in {}", cron::PAM_FILE));
             Ok(notes)
@@ -264,6 +267,16 @@ pub(super) fn revert(
         (Task::Reconfigure { restarts }, _) => activate(host, *restarts).map(done),
         _ => Ok(Vec::new()),
     }
+}
+
+/// Lets cron, the team's timers and its services run without an agent. One's failure does not hold back the others.
+fn release_schedules() -> Result<()> {
+    let outcomes = [
+        timers::set_gates(&Default::default()),
+        services::release(),
+        cron::remove_gate(),
+    ];
+    Ok(outcomes.into_iter().collect::<Result<(), _>>()?)
 }
 
 /// Makes the agent read its settings again. A stopped one has nothing to reload.

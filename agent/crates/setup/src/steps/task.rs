@@ -141,6 +141,9 @@ pub(crate) struct ManagedData {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) further: Vec<String>,
     pub(crate) redis: Option<RedisFiles>,
+    /// This host was the one server, so its crontabs, timers and services must run again if its set-up fails.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) was_server: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -188,6 +191,7 @@ impl ManagedData {
                 .cloned()
                 .collect(),
             redis,
+            was_server: false,
         }
     }
 }
