@@ -15,6 +15,7 @@
 
 use std::cell::Cell;
 use std::fmt;
+use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -33,7 +34,7 @@ use crate::queue::Queue;
 use crate::roster::{Ejected, Roster};
 use crate::snapshot::EndpointSnapshot;
 use crate::split::Split;
-use crate::strategy::{Spread, Strategy};
+use crate::strategy::{Spread, Strategy, seed};
 use crate::table::{EndpointState, Entry, Memory, Table};
 use crate::target::Target;
 
@@ -78,6 +79,13 @@ pub struct Ask<'a> {
     pub spread: Option<&'a Spread>,
 }
 
+impl Ask<'_> {
+    /// The [`Ask::key`] of a client's address, as a proxy computes it.
+    pub fn key_of(client: IpAddr) -> u64 {
+        seed(client.to_canonical().to_string().as_bytes())
+    }
+}
+
 impl Balancer {
     /// A balancer without endpoints.
     pub fn new(config: Config) -> Self {
@@ -119,6 +127,24 @@ impl Balancer {
     /// Divides requests between two groups, or with `None` stops doing so. Pinned writes are not affected.
     pub fn set_split(&self, split: Option<Split>) {
         self.with_roster(|roster| roster.set_split(split));
+    }
+
+    /// Takes over another balancer's strategy, preference and split. Returns whether it has either of the last two.
+    pub fn follow(&self, leader: &Self) -> bool {
+        let (strategy, prefer, split) = leader.with_roster(|roster| {
+            (
+                roster.strategy(),
+                roster.preference(),
+                roster.split().cloned(),
+            )
+        });
+        let has_groups = prefer != Preference::None || split.is_some();
+        self.with_roster(|roster| {
+            roster.set_strategy(strategy);
+            roster.set_preference(prefer);
+            roster.set_split(split);
+        });
+        has_groups
     }
 
     /// The current balancing strategy.

@@ -10,6 +10,7 @@
 //!   `health.rs`, `outliers.rs` and `stall.rs` (passive ejection), `load.rs` (load and latency) and
 //!   `queue.rs` (requests waiting for capacity).
 //! - [`Split`] (`split.rs`): shares of the traffic for two groups of endpoints.
+//! - [`entrance_weights`] (`entrances.rs`): weights that keep visitors on the node at which they enter. Pure.
 //! - `retry/`: the retry policy: idempotency, attempt limits and a budget. Pure.
 //! - `routes.rs`: per-path rules. Pure.
 //! - [`WriteGate`] (`gate.rs`): pins writes to one endpoint and holds their responses until they
@@ -31,6 +32,7 @@
 mod balancer;
 mod config;
 mod endpoint;
+mod entrances;
 mod error;
 mod error_page;
 #[cfg(any(test, fuzzing))]
@@ -65,6 +67,7 @@ pub use config::{AccessLogConfig, AccessLogFormat};
 pub use config::{Config, EjectionConfig, OutlierConfig, OverloadConfig};
 pub use config::{PoolConfig, ProxyConfig, RetryConfig, StallConfig, Timeouts};
 pub use endpoint::{Admission, Endpoint, EndpointId, Refusal};
+pub use entrances::{Arrivals, Entrance, WriterShare, entrance_weights};
 pub use error::{BindError, StartError};
 pub use error_page::ErrorPage;
 pub use gate::{ChangeFlag, GateFuture, ResponseGate, WriteGate, WritePermit};

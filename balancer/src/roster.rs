@@ -91,8 +91,8 @@ impl Roster {
     }
 
     pub(crate) fn set_strategy(&mut self, strategy: Strategy) {
+        self.has_changed |= self.strategy != strategy;
         self.strategy = strategy;
-        self.has_changed = true;
     }
 
     pub(crate) fn preference(&self) -> Preference {
@@ -100,8 +100,12 @@ impl Roster {
     }
 
     pub(crate) fn set_preference(&mut self, prefer: Preference) {
+        self.has_changed |= self.prefer != prefer;
         self.prefer = prefer;
-        self.has_changed = true;
+    }
+
+    pub(crate) fn split(&self) -> Option<&Split> {
+        self.split.as_ref()
     }
 
     pub(crate) fn set_split(&mut self, split: Option<Split>) {

@@ -77,7 +77,11 @@ interface Status {
   self: string;
   version: string;
   findings: Finding[];
-  proxy: { strategy: string; endpoints: Endpoint[] };
+  proxy: {
+    strategy: string;
+    decision: { strategy: string; hash?: string; prefer?: string } | null;
+    endpoints: Endpoint[];
+  };
   sync: { peers: Peer[] };
   database: {
     mode: string;

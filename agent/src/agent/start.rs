@@ -72,6 +72,7 @@ impl Agent {
                 audit: audit.clone(),
             },
         );
+        (traffic.forwarder).set_strategies(parts.strategies.clone(), reloader.loaded());
         if let Some(voter) = traffic.voter.clone()
             && traffic.roles.queries_writer()
         {

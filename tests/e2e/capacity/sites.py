@@ -60,6 +60,7 @@ DB_PASSWORD={DATABASE_PASSWORD}
 DB_DATABASE=shop
 REDIS_HOST=127.0.0.1
 """
+OPEN_MARIADB = "[mysqld]\nbind-address = 0.0.0.0\nskip-name-resolve\n"
 WORDPRESS_SETTINGS = f"""<?php
 define('DB_NAME', 'shop');
 define('DB_USER', 'shop');
@@ -143,6 +144,17 @@ class Php:
                 insert into items select seq, md5(seq) from seq_1_to_100;
                 create table orders (id int auto_increment primary key, item int)" """)
 
+    def share_stores(self, host: Machine) -> None:
+        host.write("/etc/mysql/mariadb.conf.d/99-open.cnf", OPEN_MARIADB)
+        host.sh(f"""mariadb -e "grant all on shop.* to shop@'%' identified by '{DATABASE_PASSWORD}'"
+            printf 'bind 0.0.0.0\\nprotected-mode no\\n' >>/etc/redis/redis.conf
+            systemctl restart mariadb redis-server""")
+
+    def use_stores(self, host: Machine, other: Machine) -> None:
+        files = "$(find /srv/shop -name .env -o -name wp-config.php)"
+        host.sh(f"""sed -Ei '/_HOST/s/localhost|127.0.0.1/{other.address}/' {files}
+            systemctl stop mariadb redis-server; systemctl restart {self.unit}""")
+
 
 class PhpWithWordPress(Php):
     pages = Php.pages | {"WordPress's front page": "/blog/"}
@@ -181,6 +193,16 @@ class Django:
             runuser -u shop -- .venv/bin/python -c "{migrate}"
             systemctl start shop""")
 
+    def share_stores(self, host: Machine) -> None:
+        host.sh("""cd /etc/postgresql/*/main; echo "listen_addresses = '*'" >>postgresql.conf
+            echo host shop shop 10.0.0.0/24 scram-sha-256 >>pg_hba.conf
+            systemctl restart 'postgresql@*' """)
+
+    def use_stores(self, host: Machine, other: Machine) -> None:
+        address = f'"{other.address}", "OPTIONS": {{"sslmode": "disable"}}'
+        host.sh(f"""sed -i 's/"127.0.0.1"/{address}/' /srv/shop/shop.py
+            systemctl stop 'postgresql@*'; systemctl restart shop""")
+
 
 class Site:
     """The hosts of a future cluster, of which the first has the site, and some plain hosts."""
@@ -210,17 +232,17 @@ class Site:
             self.app.fill(host)
         host.sh("systemctl enable --now nginx")
 
-    def form_cluster(self) -> None:
+    def form_cluster(self, run_on: str = "writer") -> None:
         first, *others = self.hosts
         paths = self.app.pages.values()
         wait(self.visit, first, *paths)
-        # WordPress would run on all hosts, and the writer's would then do only a part of the work.
-        flags = "--app http://127.0.0.1 --run-on writer --public"
+        flags = f"--app http://127.0.0.1 --run-on {run_on} --public"
         # The set-up finds the stores that the app uses meanwhile.
         with repeating(partial(self._visit_if_open, first, *paths)):
             set_up(first, detect(first, "init", flags))
         parallel(lambda host: join(host, first), others)
-        wait_settled(self.hosts)
+        if others:
+            wait_settled(self.hosts)
 
     def visit(self, host: Machine, *paths: str) -> list[float]:
         """Requests the paths in turn on one connection. Returns when each response had arrived."""

@@ -92,6 +92,11 @@ def test_signing_in_follows_roles_tenants_and_revocation(agents, ui):
 
     ui.sign_in(admin)
     ui.act("Set weight", "n1", weight="7")
+    for choice, shown in ("ip-hash", "ip-hash"), ("", "round-robin"):
+        ui.button("Change strategy").click()
+        ui.dialog.get_by_label("Strategy").select_option(choice)
+        ui.confirm("Change strategy")
+        ui.sees(f"Strategy: {shown}.")
     ui.open(node, "activity?tab=audit")
     expect(ui.row("weight")).to_contain_text("ops")
     ui.link("Documents").click()

@@ -19,6 +19,8 @@ from public.internet import NAME, OTHER_NAME
 
 KEYS = "/etc/ssl/shop"
 APP = "127.0.0.1:8080"
+# For an app on all nodes, each of which keeps its own SQLite file.
+OWN_DATABASE = "--set app.dismiss=/var/lib/shop"
 NGINX_FILE = "/etc/nginx/sites-enabled/default"
 # Each has the status that a plain server gives, which shows that its rule is in effect.
 Cases = Mapping[str, tuple[Request, int | str]]

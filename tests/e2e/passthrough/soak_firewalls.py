@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from harness.steps.systemd import PROXY, detect, set_up
+from harness.steps.systemd import PROXY, detect, set_up, wait_writer
 from harness.support import parallel, wait
 from lifecycle.steps import CONFIG
 from passthrough.fronts import APP, CADDY, KEYS, NGINX_FILE, NGINX_SHOP, SIMPLE_NGINX
@@ -144,6 +144,20 @@ def test_status_names_what_closes_the_proxys_port(site_behind, front, rule):
     wait_settled(site.hosts)
     wait(site.visitors.get, first, "/", OFFICE)
     site.assert_same_ports()
+
+
+def test_status_tells_when_the_firewall_shuts_all_visitors_out(site_behind):
+    site = site_behind(SIMPLE_NGINX, 2, EDGE_SYSTEM)
+    site.form_cluster()
+    for host in site.hosts:
+        host.sh("ufw logging off; ufw allow 22,2222/tcp; ufw allow 9400; ufw --force enable")
+    wait(lambda: "OUTAGE" in site.first.sh("basic-agent status", None))
+    for finding in wait(lambda: findings(site.first, "passthrough-inactive") or False):
+        assert "firewall admits nobody" in finding["cause"]
+    assert wait_writer(site.hosts, "shop") == site.first
+    for host in site.hosts:
+        host.sh("ufw allow 80,443/tcp")
+    wait_settled(site.hosts)
 
 
 def test_a_host_without_nftables_is_refused_or_reported(site_behind):

@@ -11,7 +11,7 @@ from http.client import HTTPException
 from harness.networks import UNKNOWN_MAC
 from harness.steps.systemd import is_active, set_up, wait_writer
 from harness.support import MIB, repeating, wait
-from passthrough.fronts import NGINX, NGINX_TLS, SIMPLE_NGINX
+from passthrough.fronts import NGINX, NGINX_TLS, OWN_DATABASE, SIMPLE_NGINX
 from passthrough.visitors import REFUSED, Request
 from public.internet import NAME
 from public.journey import PASSTHROUGH
@@ -19,8 +19,6 @@ from public.sites import join, wait_settled, web_files, writer_of
 
 UPLOAD = b"x" * 100_000
 WRITE_TIMEOUT = 10
-# Each node keeps a SQLite file of its own.
-OWN_DATABASE = "--set app.dismiss=/var/lib/shop"
 # Its front page fails once the set-up has written the agent's unit.
 SUBTLE_SITE = f"""server {{
     listen 443 ssl;
@@ -217,6 +215,8 @@ def test_connections_are_balanced_if_the_app_runs_on_all_nodes(site_behind):
     set_up(first, site.init_command(f"{PASSTHROUGH} --run-on all --database none {OWN_DATABASE}"))
     for host in second, third:
         join(host, first)
+    # By default, each host would keep its share of these visitors.
+    first.sh("basic-agent strategy round-robin")
 
     def serving_hosts(entry):
         return len({site.visitors.get(entry, "/host") for _ in range(50)})

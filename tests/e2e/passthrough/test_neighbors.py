@@ -13,7 +13,8 @@ from public.sites import wait_settled
 
 VPN, VPN_V6 = "100.64.0.7", "fd7a:115c:a1e0::7"
 # eth0 stands for the VPN's interface. The rules are those of Tailscale, of wg-quick, of a WireGuard
-# installer's source NAT, and of a guide that turns connection tracking off for the site.
+# installer's source NAT, of a guide that turns connection tracking off for the site, and of a
+# router that marks connections and hides their hops.
 NEIGHBORS = """nft -f - <<'RULES'
 table inet neighbors {
     chain input { type filter hook input priority 0
@@ -27,12 +28,19 @@ table inet neighbors {
     chain raw_output { type filter hook output priority raw
         tcp dport 443 notrack; tcp sport 443 notrack
     }
+    chain mangle { type filter hook prerouting priority mangle
+        ct state new ct mark set 1; meta mark set ct mark
+    }
+    chain hops { type filter hook postrouting priority mangle
+        ip ttl set 64; meta l4proto tcp ip6 hoplimit set 64
+    }
     chain nat { type nat hook postrouting priority srcnat; tcp dport { 80, 443 } masquerade; }
 }
 RULES"""
 SETTINGS = {"conf/all/src_valid_mark": "1", "ip_local_port_range": "1024 65000"}
 # It sends the responses to the agent's connections into the void.
 FOREIGN_RULE = "priority 1 fwmark 0x9400 blackhole"
+MAILER = "[Service]\nExecStart=/usr/bin/sleep infinity\n[Install]\nWantedBy=multi-user.target\n"
 LOCAL = f"curl -ksS --max-time 20 --resolve {NAME}:443:{{}} https://{NAME}/headers"
 
 
@@ -64,13 +72,17 @@ def test_visitors_get_through_beside_a_vpn_and_never_around_the_agent(site_behin
 
     # A set-up that would shut the visitors out undoes itself.
     plain_rules = kernel_rules(first)
-    first.sh(f"ip rule add {FOREIGN_RULE}")
+    first.write("/etc/systemd/system/mailer.service", MAILER)
+    first.sh(f"systemctl enable --now cron mailer; ip rule add {FOREIGN_RULE}")
     refusal = first.sh(site.init_command(), code=1)
     assert "not to a visitor from another address" in refusal
     assert re.findall(r"routing rule `(\d+): from all fwmark 0x9400 blackhole", refusal) == ["1"]
     assert refusal.count("cause:") == 1
     first.sh(f"ip rule delete {FOREIGN_RULE}")
     assert kernel_rules(first) == plain_rules
+    assert "basic-agent" not in first.sh("cat /etc/pam.d/cron; systemctl cat mailer")
+    wait(first.sh, "systemctl is-active mailer")
+    first.sh("systemctl disable --now cron mailer")
 
     site.form_cluster()
     site.assert_same_responses()
@@ -95,6 +107,12 @@ def test_visitors_get_through_beside_a_vpn_and_never_around_the_agent(site_behin
     site.assert_ban_holds(
         f"nft 'table inet office {{ chain input {{ {chain}; }}; }}'",
         "nft delete table inet office",
+    )
+
+    chain = f"type filter hook prerouting priority raw; iif eth0 ip saddr {STRANGER}"
+    site.assert_ban_holds(
+        f"nft 'table inet bans {{ chain early {{ {chain} ip daddr {first.address} drop; }}; }}'",
+        "nft delete table inet bans",
     )
 
     # A writer that visitors cannot reach gives its role up, and says why.

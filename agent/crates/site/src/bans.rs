@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 
 use crate::address_set::{Bans, mapped};
-use crate::firewall::Firewall;
+use crate::firewall::{Family, Firewall, is_private};
 
 /// The bans that this host's kernel does not apply to a visitor.
 #[derive(Debug, Default)]
@@ -58,12 +58,26 @@ impl KnownBans {
             && !addresses::is_own(client.to_canonical())
     }
 
-    /// Whether another node is the writer, and has an allow list without the client.
+    /// Whether this host's firewall keeps everybody from these ports, although the operator has not dismissed that.
+    pub(super) fn closes_all(&self, ports: &[u16]) -> bool {
+        let own = self.own.read();
+        let is_closed = |port: &u16| own.ports.contains(port) && own.firewall.closes(*port);
+        !ports.is_empty() && ports.iter().all(is_closed)
+    }
+
+    /// Whether another node is the writer, and has an allow list without the client. A host's own list decides about private
+    /// clients, because it may have another load balancer.
     pub fn is_unlisted(&self, client: IpAddr, port: u16, is_writer: impl Fn(&str) -> bool) -> bool {
+        let has_own_say = || {
+            let own = self.own.read();
+            is_private(mapped(client))
+                && (!own.ports.contains(&port) || own.firewall.limits(port, Family::V4))
+        };
         self.peers.read().iter().any(|(node, report)| {
             let unlisted = report.unlisted.get(&port);
             unlisted.is_some_and(|clients| clients.contains(mapped(client)))
                 && is_writer(node)
+                && !has_own_say()
                 && !addresses::is_own(client.to_canonical())
         })
     }
@@ -78,6 +92,30 @@ impl Report {
             version,
             bans,
             unlisted,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_writers_allow_list_holds_for_private_clients_unless_this_host_has_its_own() {
+        let listed = || Firewall::with("DROP", "-A INPUT -s 198.51.100.8/32 -j ACCEPT");
+        let known = KnownBans::default();
+        let report = Report::of(Bans::new(), listed().unlisted([443]));
+        known.peers.write().insert("writer".into(), report);
+        for (firewall, ports, expected) in [
+            (Firewall::default(), vec![443], [true, true, false]),
+            (Firewall::default(), vec![], [true, false, false]),
+            (listed(), vec![443], [true, false, false]),
+        ] {
+            let firewall = Arc::new(firewall);
+            *known.own.write() = OwnRules { firewall, ports };
+            let refused = ["203.0.113.1", "100.64.0.5", "127.0.0.1"]
+                .map(|client| known.is_unlisted(client.parse().unwrap(), 443, |_| true));
+            assert_eq!(refused, expected);
         }
     }
 }

@@ -32,6 +32,12 @@ const MARK: &str = "0x9400";
 /// The mark of a response that arrives on another interface than `lo`, as a container's does.
 const ARRIVED_MARK: &str = "0x9401";
 const REFUSED_MARK: &str = "0x9402";
+/// A connection has one mark, which other rules may overwrite, but many labels. This one is for a connection from a foreign address.
+const PASSED_LABEL: u8 = 94;
+/// The agent's own connection is not diverted, also if a later rule changes its TTL. It would otherwise loop.
+const DIRECT_LABEL: u8 = 95;
+/// The chains that mark packets come after iptables' table `mangle`, whose rules could replace the mark.
+const AFTER_MANGLE: i32 = -140;
 const ROUTES: &str = "9400";
 /// How long connection tracking keeps a closed connection. The kernel's default is 120.
 const CLOSED_SECONDS: u32 = 10;
@@ -185,11 +191,9 @@ impl Rules {
         let udp = rule("iif != lo udp dport", &self.closed_udp, "drop");
         // `notrack` leaves a packet alone that has been given a zone.
         let track = "ct zone set 0";
-        let requests = rule(
-            &format!("oif lo fib saddr type != local tcp sport < {SOURCE_PORTS_END} tcp dport"),
-            &self.ipv4,
-            track,
-        );
+        let on_loopback = ["oif lo tcp dport", "oif lo tcp sport"]
+            .map(|condition| rule(condition, &self.ipv4, track))
+            .concat();
         let responses = rule(
             &format!("fib daddr type != local tcp dport < {SOURCE_PORTS_END} tcp sport"),
             &self.ipv4,
@@ -197,7 +201,7 @@ impl Rules {
         );
         let forget_early = r#"ct timeout set "brief""#;
         let visits = rule("ct state new tcp dport", &self.ipv4, forget_early);
-        let inner = format!("iif lo ct mark {MARK} ct direction original");
+        let inner = format!("iif lo ct label {PASSED_LABEL} ct direction original");
         format!(
             "table inet {TABLE}
             delete table inet {TABLE}
@@ -212,10 +216,11 @@ impl Rules {
                     {inner} ct original ip6 saddr {PRIVATE_IPV6} ip6 saddr set ct original ip6 daddr
                 }}
                 chain visitors {{
-                    type filter hook prerouting priority -150;
-                    iif lo ct mark {MARK} ct direction reply meta mark set {MARK} accept
-                    ct mark {MARK} ct direction reply meta mark set {ARRIVED_MARK} accept
+                    type filter hook prerouting priority {AFTER_MANGLE};
+                    iif lo ct label {PASSED_LABEL} ct direction reply meta mark set {MARK} accept
+                    ct label {PASSED_LABEL} ct direction reply meta mark set {ARRIVED_MARK} accept
                     ct direction reply accept
+                    iif lo ct label {DIRECT_LABEL} accept
                     iif lo ip ttl {TTL} accept
                     iif lo ip6 hoplimit {TTL} accept
                     fib daddr type != local accept
@@ -231,19 +236,24 @@ impl Rules {
                 }}
                 chain keep_tracking {{
                     type filter hook output priority -500;
-                    {requests}
+                    {on_loopback}
                     {responses}
                 }}
+                chain label_direct {{
+                    type filter hook output priority -190;
+                    oif lo ct state new ip ttl {TTL} ct label set {DIRECT_LABEL}
+                    oif lo ct state new ip6 hoplimit {TTL} ct label set {DIRECT_LABEL}
+                }}
                 chain responses {{
-                    type route hook output priority -150;
+                    type route hook output priority {AFTER_MANGLE};
                     oif lo ct state new meta l4proto tcp {forget_early}
-                    ct state new tcp sport < {SOURCE_PORTS_END} fib saddr type != local ct mark set {MARK}
-                    ct mark {MARK} ct direction reply meta mark set {MARK}
+                    ct state new tcp sport < {SOURCE_PORTS_END} fib saddr type != local ct label set {PASSED_LABEL}
+                    ct label {PASSED_LABEL} ct direction reply meta mark set {MARK}
                 }}
                 chain keep_source {{
                     type nat hook postrouting priority 50;
-                    ct mark {MARK} snat ip to ip saddr
-                    ct mark {MARK} snat ip6 to ip6 saddr
+                    ct label {PASSED_LABEL} snat ip to ip saddr
+                    ct label {PASSED_LABEL} snat ip6 to ip6 saddr
                 }}
             }}
             "

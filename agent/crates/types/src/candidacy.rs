@@ -63,6 +63,8 @@ pub enum ConditionKind {
     WebServerDown,
     /// A visitor's connection cannot reach its server, although one from its own address does.
     PathBroken,
+    /// Its firewall keeps everybody from the site. It keeps its duties, because another host might admit unwanted clients.
+    PortsClosed,
     /// The file system of a replicated directory takes no new files.
     FilesUnwritable,
     /// It has failed to store other nodes' files, for lack of a usable file system.

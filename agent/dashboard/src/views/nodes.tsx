@@ -9,6 +9,7 @@ import { NodeLinks } from "../ui/node-links";
 import { Table } from "../ui/table";
 import { NodePage } from "./node";
 import { NodeActions } from "./node-actions";
+import { ChangeStrategy } from "./strategy";
 
 export function Nodes({ cluster }: ClusterProps) {
   const { id } = route.value.params;
@@ -31,6 +32,7 @@ function NodeList({ cluster }: ClusterProps) {
           options={cluster.nodes.map((node) => node.condition)}
           name={term}
         />
+        <ChangeStrategy cluster={cluster} />
       </div>
       <Card>
         <Table

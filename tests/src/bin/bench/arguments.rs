@@ -67,6 +67,7 @@ Examples:
   scripts/bench inventory                  the scan for the app's files, and the watcher; as root
   scripts/bench idle                       the CPU time of an idle agent under systemd; as root
   scripts/bench site                       a site on a cluster beside one plain host, and 1,000 users; as root
+  scripts/bench scale                      1 to 5 active hosts, beside as many that are wired by hand; as root
   scripts/bench passthrough                memory for idle connections that are passed through; as root
   scripts/bench mirror                     the first copy of 200,000 files, beside rsync; as root
   scripts/bench reboot                     the first page after all hosts reboot with 300,000 files; as root

@@ -13,8 +13,8 @@ pub(super) enum Visitors {
 /// With `writer`, only that node's app serves.
 pub(super) fn judge(nodes: &[NodeCandidacy], writer: Option<&str>) -> Visitors {
     use ConditionKind::{
-        AppWaiting, OnlyCheckFails, PageDiverted, PagesFail, PathBroken, SharedSymptom, Starting,
-        Unreachable,
+        AppWaiting, OnlyCheckFails, PageDiverted, PagesFail, PathBroken, PortsClosed,
+        SharedSymptom, Starting, Unreachable,
     };
     let has = |node: &NodeCandidacy, kinds: &[ConditionKind]| {
         kinds.iter().any(|kind| node.condition(*kind).is_some())
@@ -33,6 +33,7 @@ pub(super) fn judge(nodes: &[NodeCandidacy], writer: Option<&str>) -> Visitors {
                 &[
                     PagesFail,
                     PathBroken,
+                    PortsClosed,
                     PageDiverted,
                     AppWaiting,
                     SharedSymptom,
@@ -40,7 +41,7 @@ pub(super) fn judge(nodes: &[NodeCandidacy], writer: Option<&str>) -> Visitors {
             )
     };
     let failure = |node: &NodeCandidacy| {
-        if let Some(broken) = node.condition(PathBroken) {
+        if let Some(broken) = node.condition(PathBroken).or(node.condition(PortsClosed)) {
             return Some(format!("on {}, {}", node.node, broken.reason));
         }
         let failure = node.condition(PagesFail)?;
@@ -57,7 +58,7 @@ pub(super) fn judge(nodes: &[NodeCandidacy], writer: Option<&str>) -> Visitors {
     let nodes = || nodes.iter().filter(could_serve);
     if nodes().any(serves) {
         Visitors::Served
-    } else if nodes().all(|node| has(node, &[PagesFail, PathBroken])) {
+    } else if nodes().all(|node| has(node, &[PagesFail, PathBroken, PortsClosed])) {
         nodes()
             .find_map(failure)
             .map_or(Visitors::Unknown, Visitors::Refused)

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use basic_agent_types::audit::{AuditEntry, Order};
 use basic_balancer::{
@@ -20,7 +21,7 @@ use tracing::{error, info, warn};
 
 use super::audit::{Actor, AuditLog};
 use crate::records::{Batch, RecordError, Records, System};
-use basic_agent_config::{Printable, check_path};
+use basic_agent_config::{Loaded, Origin, Printable, check_path};
 
 /// The key of the global override. A path override appends its path.
 const KEY: &str = "strategy";
@@ -119,6 +120,8 @@ pub struct Strategies {
     /// older state is never applied after a newer one. Holds the configured strategy and
     /// preference.
     deciding: Arc<Mutex<(Strategy, Preference)>>,
+    /// Whether the global override is applied.
+    is_overridden: Arc<AtomicBool>,
 }
 
 impl TryFrom<StrategyText> for StrategyChoice {
@@ -160,11 +163,23 @@ impl Strategies {
     pub fn new(records: Records, balancer: Balancer, routes: Routes, audit: AuditLog) -> Self {
         Self {
             deciding: Arc::new(Mutex::new((balancer.strategy(), balancer.preference()))),
+            is_overridden: Arc::default(),
             records,
             balancer,
             routes,
             audit,
         }
+    }
+
+    /// The balancer of this agent's proxy.
+    pub fn balancer(&self) -> &Balancer {
+        &self.balancer
+    }
+
+    /// Whether an override or a setting names the strategy, even the default one.
+    pub fn is_chosen(&self, settings: &Loaded) -> bool {
+        self.is_overridden.load(Ordering::Relaxed)
+            || settings.origins.of("proxy", "strategy") != Some(&Origin::Default)
     }
 
     /// The rules of this agent's proxy.
@@ -259,6 +274,7 @@ impl Strategies {
     fn apply(&self, (strategy, prefer): (Strategy, Preference)) -> Result<(), RecordError> {
         let Decided { all, paths } = self.decided()?;
         let all = all.map(|order| order.choice);
+        self.is_overridden.store(all.is_some(), Ordering::Relaxed);
         let strategy = all.as_ref().map_or(strategy, |all| all.strategy);
         if strategy != self.balancer.strategy() {
             info!(%strategy, "proxy strategy changed");

@@ -177,7 +177,7 @@ fn replication_peers(members: &Members) -> Vec<Peer> {
 }
 
 /// Whether `labels` has the same `zone` label as this node.
-pub(super) fn is_near(labels: &BTreeMap<String, String>, members: &[Member]) -> bool {
+pub fn is_near(labels: &BTreeMap<String, String>, members: &[Member]) -> bool {
     let own = members.iter().find(|member| member.is_self);
     let own_zone = own.and_then(|own| own.metadata.labels.get("zone"));
     own_zone.is_some() && labels.get("zone") == own_zone

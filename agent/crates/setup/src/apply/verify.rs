@@ -15,6 +15,7 @@ use basic_agent_types::status::Status;
 use super::waiting::Waiting;
 use crate::error::{Error, Result};
 use crate::plan::Client;
+use crate::public::visits;
 use crate::steps::Goal;
 use crate::systemd::failure;
 use crate::{Operator, block_on, preflight, shown};
@@ -151,8 +152,15 @@ pub(crate) fn service(
         let has_failed = error.is_some_and(|error| error.is(Kind::AppCrashLoop));
         let is_stalled = waiting.is_stalled(used_bytes(settings), Instant::now());
         if has_failed || is_stalled || fine_at.elapsed() > TROUBLE_MAX {
+            let mut findings = status.iter().flat_map(|status| &status.findings);
+            let suspects = match settings.public.passthrough.first() {
+                Some(port) if findings.any(|it| it.is(Kind::PassthroughInactive)) => {
+                    visits::suspects(*port)
+                }
+                _ => String::new(),
+            };
             let message = format!(
-                "the agent has not become ready: {}\n  next: `basic-agent status` and `journalctl -u basic-agent` say more",
+                "the agent has not become ready: {}{suspects}\n  next: `basic-agent status` and `journalctl -u basic-agent` say more",
                 shown(&subject)
             );
             return Err(Error::Failed(message));

@@ -1,7 +1,7 @@
 //! Requests each site as a visitor would, before a set-up and after it. Everything here blocks.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
@@ -139,13 +139,15 @@ impl Visit {
     /// Fails if the request hangs when it comes from a foreign address. Only such a one uses the marks and the routes that
     /// visitors need. Any response will do, and so does a refusal, because the server may admit only some addresses.
     fn require_foreign_path(&self) -> Result<()> {
-        let Some(stranger) = transparent::foreign_address(self.address.ip()) else {
-            return Ok(());
-        };
+        let mut strangers = transparent::foreign_addresses(self.address.ip());
+        strangers.try_for_each(|stranger| self.require_path_from(stranger))
+    }
+
+    fn require_path_from(&self, stranger: IpAddr) -> Result<()> {
         let connecting = transparent::visit(stranger, self.address);
         match request_over(connecting, &self.name, self.before.certificate.is_some())? {
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(Error::Failed(format!(
-                "port {} responds to this host, but not to a visitor from another address{}\n  next: {}",
+                "port {} responds to this host, but not to a visitor from another address, such as {stranger}{}\n  next: {}",
                 self.address.port(),
                 suspects(self.address.port()),
                 transparent::PATH_ADVICE
@@ -156,7 +158,7 @@ impl Visit {
 }
 
 /// A line for each rule of the host that may be in a visitor's way.
-fn suspects(port: u16) -> String {
+pub(crate) fn suspects(port: u16) -> String {
     let listing = || {
         let routing = rules::earlier_routing_rules()?.into_iter();
         let routing =

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
+use std::sync::LazyLock;
 
-use super::{Family, Firewall, Hook, Packet, Test};
+use super::{Family, Firewall, Hook, Packet, Sender, Test};
 use crate::address_set::{AddressSet, Bans, parse_range};
 
 /// Each range costs a walk through all rules. A ban of one client makes two.
@@ -48,13 +49,13 @@ impl Firewall {
             port: target,
             published,
             outward: &self.outward,
-            client: Some(client),
+            client: Sender::At(client),
         };
-        (self.outcomes(&packet)).any(|(_, outcomes)| !outcomes.accepts)
+        self.certainly_drops(&packet)
     }
 
     fn kept_out(&self, ports: impl IntoIterator<Item = u16>, like_stranger: bool) -> Bans {
-        let private = AddressSet::from_iter(PRIVATE_NETWORKS.into_iter().flat_map(parse_range));
+        let private = private_networks();
         let chains = self.tables.iter().flat_map(|table| table.chains.values());
         let tests = chains
             .flat_map(|chain| &chain.rules)
@@ -78,7 +79,7 @@ impl Firewall {
         let ranges = (starts.iter().zip(starts.iter().skip(1)))
             .map(|(start, next)| Ipv6Addr::from(*start)..=Ipv6Addr::from(next - 1))
             .filter(|range| {
-                range.start() == range.end() && !like_stranger || !private.contains(*range.start())
+                like_stranger || range.start() == range.end() || !private.contains(*range.start())
             })
             .take(RANGES_MAX);
         let banned = |port| {
@@ -90,20 +91,32 @@ impl Firewall {
     }
 
     fn is_kept_out(&self, client: Ipv6Addr, port: u16, like_stranger: bool) -> bool {
-        let is_dropped = |named| {
-            let packet = Packet {
-                hook: Hook::Input,
+        let is_dropped = |hook, sender| {
+            self.certainly_drops(&Packet {
+                hook,
                 family: family_of(client),
                 port,
                 published: port,
                 outward: &self.outward,
-                client: named,
-            };
-            self.outcomes(&packet)
-                .any(|(_, outcomes)| !outcomes.accepts)
+                client: sender,
+            })
         };
-        is_dropped(Some(client)) && is_dropped(None) == like_stranger
+        let holds_at = |hook| {
+            is_dropped(hook, Sender::At(client))
+                && is_dropped(hook, Sender::Stranger) == like_stranger
+        };
+        holds_at(Hook::Input) || !like_stranger && holds_at(Hook::Early)
     }
+}
+
+/// Whether an address is one of those that differ from host to host.
+pub(crate) fn is_private(client: Ipv6Addr) -> bool {
+    static NETWORKS: LazyLock<AddressSet> = LazyLock::new(private_networks);
+    NETWORKS.contains(client)
+}
+
+fn private_networks() -> AddressSet {
+    PRIVATE_NETWORKS.into_iter().flat_map(parse_range).collect()
 }
 
 fn family_of(client: Ipv6Addr) -> Family {

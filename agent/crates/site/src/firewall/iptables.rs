@@ -1,4 +1,4 @@
-//! Reads the table `filter` from the output of `iptables-save`.
+//! Reads a table from the output of `iptables-save`.
 
 use std::ops::RangeInclusive;
 
@@ -10,14 +10,14 @@ pub(super) fn names_set(text: &str) -> bool {
     text.split_whitespace().any(|word| word == "--match-set")
 }
 
-pub(super) fn parse(text: &str, family: Family, sets: &Sets) -> Table {
+pub(super) fn parse(text: &str, name: &str, family: Family, sets: &Sets) -> Table {
     let mut table = Table {
         family: Some(family),
         ..Table::default()
     };
     let lines = text
         .lines()
-        .skip_while(|line| *line != "*filter")
+        .skip_while(|line| line.strip_prefix('*') != Some(name))
         .take_while(|line| *line != "COMMIT");
     for line in lines {
         // Only comments and the prefixes of logs are quoted.
@@ -34,9 +34,10 @@ pub(super) fn parse(text: &str, family: Family, sets: &Sets) -> Table {
                 let chain = table.chains.entry(header[1..].to_owned()).or_default();
                 chain.drops_by_default = policy == "DROP";
                 // The engines accept their ports themselves, after the chain that they leave to the operator.
-                chain.hook = match header {
-                    ":INPUT" => Some(Hook::Input),
-                    ":DOCKER-USER" | ":CNI-ADMIN" => Some(Hook::Forward),
+                chain.hook = match (name, header) {
+                    ("filter", ":INPUT") => Some(Hook::Input),
+                    ("filter", ":DOCKER-USER" | ":CNI-ADMIN") => Some(Hook::Forward),
+                    (_, ":PREROUTING") => Some(Hook::Early),
                     _ => None,
                 };
             }
@@ -69,7 +70,7 @@ fn rule(words: &[&str], sets: &Sets) -> Option<Rule> {
                 continue;
             }
         };
-        return Some(Rule { tests, verdict });
+        return Some(Rule::new(tests, verdict));
     }
     None
 }
@@ -86,6 +87,7 @@ fn test(option: &str, value: &str, second: &str, sets: &Sets) -> Test {
         }
         "--match-set" if second == "src" => Test::Client(sets.get(value).cloned()),
         "-d" if value.starts_with("127.") || value == "::1/128" => Test::Fixed(false),
+        "-d" => Test::of_destination(value),
         "--state" | "--ctstate" => Test::Fixed(has("NEW")),
         "--ctdir" => Test::Fixed(value == "ORIGINAL"),
         "--dst-type" => Test::Fixed(has("LOCAL")),

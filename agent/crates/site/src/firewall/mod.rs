@@ -12,7 +12,7 @@ mod nftables;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::{fs, io};
 
@@ -21,6 +21,7 @@ use basic_os::process::is_executable;
 use basic_os::program::Program;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::banned::is_private;
 use super::address_set::AddressSet;
 
 /// The agent's table of nftables. It is no part of the host's firewall.
@@ -82,6 +83,9 @@ struct Chain {
 enum Hook {
     /// To a program of the host.
     Input,
+    /// Before the routing, as in the tables `raw` and `mangle`. Only its bans count, because VPNs and engines have rules there
+    /// that concern no visitor.
+    Early,
     /// To a port that a container publishes.
     Forward,
 }
@@ -105,6 +109,10 @@ enum Test {
     Interface(Vec<String>),
     /// The client is one that the rule names. `None` if the listing does not tell which those are.
     Client(Option<AddressSet>),
+    /// The destination is one unicast address, which may or may not be the site's.
+    OneDestination,
+    /// The same in a ban. It is taken for this host's, because a host drops nothing else on its way in.
+    ToHost,
 }
 
 #[derive(Debug)]
@@ -122,8 +130,17 @@ struct Packet<'a> {
     port: u16,
     published: u16,
     outward: &'a [String],
-    /// `None` for a stranger, or for any client of a container.
-    client: Option<Ipv6Addr>,
+    client: Sender,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Sender {
+    At(Ipv6Addr),
+    Stranger,
+    /// Any client on the outward interface.
+    Outsider,
+    /// Any client on any interface but `lo`.
+    Anybody,
 }
 
 /// What a chain may do with a packet.
@@ -185,9 +202,11 @@ pub fn locate(program: &str) -> Option<String> {
 impl Firewall {
     pub fn of(listings: &Listings) -> io::Result<Self> {
         let sets = listings.ipsets.clone().unwrap_or_default();
-        let of_iptables = listings.iptables.iter();
-        let mut tables =
-            Vec::from_iter(of_iptables.map(|(family, text)| iptables::parse(text, *family, &sets)));
+        let of_iptables = |name| {
+            let listed = listings.iptables.iter();
+            Vec::from_iter(listed.map(|(family, text)| iptables::parse(text, name, *family, &sets)))
+        };
+        let mut tables = of_iptables("filter");
         let mut changes_silently = listings.ipsets.is_some();
         if let Some(json) = &listings.nftables {
             // nftables also lists the tables of `iptables`, without the meaning of their extensions.
@@ -201,6 +220,7 @@ impl Firewall {
             changes_silently |= nftables::has_expiring_element(&document);
             tables.extend(nftables::parse(&document, is_known));
         }
+        tables.extend(["raw", "mangle"].into_iter().flat_map(of_iptables));
         Ok(Self {
             tables,
             outward: listings.outward.clone(),
@@ -215,7 +235,19 @@ impl Firewall {
             family,
             port,
             published: port,
-            client: None,
+            client: Sender::Stranger,
+            outward: &self.outward,
+        })
+    }
+
+    /// Whether certainly no client of another host reaches the port by IPv4.
+    pub(crate) fn closes(&self, port: u16) -> bool {
+        self.certainly_drops(&Packet {
+            hook: Hook::Input,
+            family: Family::V4,
+            port,
+            published: port,
+            client: Sender::Anybody,
             outward: &self.outward,
         })
     }
@@ -226,7 +258,8 @@ impl Firewall {
             hook: Hook::Forward,
             family: Family::V4,
             port: target,
-            client: None,
+            // The other hosts lack a container's rule, so even a ban of one client counts.
+            client: Sender::Outsider,
             published,
             outward: &self.outward,
         })
@@ -239,7 +272,7 @@ impl Firewall {
             family: Family::V4,
             port,
             published: port,
-            client: None,
+            client: Sender::Stranger,
             outward: &["lo".to_owned()],
         };
         let dropping = self
@@ -250,6 +283,10 @@ impl Firewall {
 
     fn may_drop(&self, packet: &Packet<'_>) -> bool {
         self.outcomes(packet).any(|(_, outcomes)| outcomes.drops)
+    }
+
+    fn certainly_drops(&self, packet: &Packet<'_>) -> bool {
+        self.outcomes(packet).any(|(_, outcomes)| !outcomes.accepts)
     }
 
     /// What each chain of the packet's hook may do with it. The packet must pass all of them.
@@ -326,7 +363,36 @@ impl Table {
     }
 }
 
+impl Rule {
+    fn new(mut tests: Vec<Test>, verdict: Verdict) -> Self {
+        let names_clients = tests.iter().any(|test| matches!(test, Test::Client(_)));
+        if names_clients && matches!(verdict, Verdict::Drop) {
+            for test in &mut tests {
+                if matches!(test, Test::OneDestination) {
+                    *test = Test::ToHost;
+                }
+            }
+        }
+        Self { tests, verdict }
+    }
+}
+
 impl Test {
+    /// `text` is an address or a network.
+    fn of_destination(text: &str) -> Self {
+        let address = text.trim_end_matches("/128");
+        let address = address.parse().or(text
+            .trim_end_matches("/32")
+            .parse::<Ipv4Addr>()
+            .map(IpAddr::from));
+        match address {
+            Ok(address) if !address.is_multicast() && address != Ipv4Addr::BROADCAST => {
+                Self::OneDestination
+            }
+            _ => Self::Unknown,
+        }
+    }
+
     fn negated_if(self, is_negated: bool) -> Self {
         if is_negated {
             Self::Not(Box::new(self))
@@ -339,19 +405,22 @@ impl Test {
     fn holds(&self, packet: &Packet<'_>) -> Option<bool> {
         Some(match self {
             Self::Fixed(holds) => *holds,
-            Self::Unknown => return None,
+            Self::ToHost if packet.hook != Hook::Forward => true,
+            Self::Unknown | Self::OneDestination | Self::ToHost => return None,
             Self::Not(test) => !test.holds(packet)?,
             Self::Family(family) => *family == packet.family,
             Self::Port(ranges) => ranges.iter().any(|range| range.contains(&packet.port)),
             Self::PublishedPort(ranges) => {
                 ranges.iter().any(|range| range.contains(&packet.published))
             }
+            Self::Interface(names) if packet.client == Sender::Anybody => {
+                return names.iter().all(|name| name == "lo").then_some(false);
+            }
             Self::Interface(names) => names.iter().any(|name| is_outward(name, packet.outward)),
             Self::Client(named) => match packet.client {
-                Some(client) => named.as_ref()?.contains(client),
-                // The other hosts lack a container's rule, so even a ban of one client counts.
-                None if packet.hook == Hook::Forward => return None,
-                None => false,
+                Sender::At(client) => named.as_ref()?.contains(client),
+                Sender::Stranger => false,
+                Sender::Outsider | Sender::Anybody => return None,
             },
         })
     }

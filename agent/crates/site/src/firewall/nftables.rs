@@ -39,6 +39,7 @@ pub(super) fn parse(document: &Value, has_iptables: impl Fn(Option<Family>) -> b
             ("filter", "FORWARD", _) if family.is_some() => None,
             _ if OF_ENGINES.contains(&table) || table == OWN_TABLE => None,
             (.., "input") => Some(Hook::Input),
+            (.., "prerouting") if listed["type"] == "filter" => Some(Hook::Early),
             // firewalld accepts whatever an engine has translated.
             ("firewalld", ..) => None,
             (.., "forward") | (_, "DOCKER-USER", _) => Some(Hook::Forward),
@@ -93,7 +94,7 @@ fn rules<'a>(statements: &'a [Value], sets: &Sets<'a>) -> Vec<Rule> {
     let mut tests = Vec::new();
     for statement in statements {
         if let Some(verdict) = verdict(statement) {
-            return vec![Rule { tests, verdict }];
+            return vec![Rule::new(tests, verdict)];
         } else if let Some(map) = statement.get("vmap") {
             let entry = |pair: &Value| {
                 Some(Rule {
@@ -159,6 +160,7 @@ fn compare(left: &Value, values: &[Value], operator: &str) -> Vec<Test> {
         Some("proto-dst") => ports(values).map_or(Test::Unknown, Test::PublishedPort),
         Some("saddr") => Test::Client(clients(values)),
         Some("daddr") if values.iter().all(is_loopback) => Test::Fixed(false),
+        Some("daddr") if let [address] = values => Test::of_destination(text(address)),
         Some("iif" | "iifname") => {
             Test::Interface(values.iter().map(|name| text(name).to_owned()).collect())
         }

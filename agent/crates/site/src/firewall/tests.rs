@@ -230,7 +230,7 @@ fn a_chain_that_drops_on_loopback_is_named() {
 }
 
 #[test]
-fn an_allow_list_leaves_out_every_other_public_client_and_no_private_one() {
+fn an_allow_list_leaves_out_every_other_client() {
     let firewall = Firewall::with(
         "DROP",
         "-A INPUT -s 198.51.100.8/32 -j ACCEPT
@@ -241,8 +241,50 @@ fn an_allow_list_leaves_out_every_other_public_client_and_no_private_one() {
         firewall.unlisted([port])[&port].contains(*client.start())
     };
     assert!(is_unlisted("198.51.100.7", 443) && is_unlisted("203.0.113.1", 443));
-    for client in ["198.51.100.8", "10.0.0.9", "127.0.0.1", "::1"] {
+    assert!(is_unlisted("10.0.0.9", 443));
+    for client in ["198.51.100.8", "::1"] {
         assert!(!is_unlisted(client, 443), "{client}");
     }
     assert!(!is_unlisted("198.51.100.7", 80));
+}
+
+#[test]
+fn a_ban_counts_with_the_hosts_address_and_before_the_routing() {
+    let ban = "-s 203.0.113.7/32";
+    for (rules, expected) in [
+        (format!("-A INPUT {ban} -d 192.0.2.1/32 -j DROP"), true),
+        (format!("-A INPUT {ban} ! -d 192.0.2.1/32 -j DROP"), false),
+        (format!("-A INPUT {ban} -d 224.0.0.1/32 -j DROP"), false),
+        (format!("-A INPUT {ban} -d 192.0.2.0/24 -j DROP"), false),
+        ("-A INPUT -d 192.0.2.1/32 -j DROP".to_owned(), false),
+    ] {
+        let firewall = Firewall::with("ACCEPT", &rules);
+        assert_eq!(is_banned(&firewall, "203.0.113.7", 80), expected, "{rules}");
+        assert_eq!(firewall.unlisted([80])[&80], AddressSet::default());
+    }
+    for table in ["raw", "mangle"] {
+        let rules = format!(
+            "COMMIT\n*{table}\n:PREROUTING ACCEPT [0:0]
+            -A PREROUTING -i eth0 {ban} -j DROP
+            -A PREROUTING -d 172.17.0.2/32 ! -i docker0 -j DROP"
+        );
+        let firewall = Firewall::with("ACCEPT", &rules);
+        assert!(is_banned(&firewall, "203.0.113.7", 80));
+        assert!(!is_banned(&firewall, "203.0.113.8", 80) && !firewall.limits(80, Family::V4));
+    }
+}
+
+#[test]
+fn a_port_is_closed_only_if_nobody_else_can_reach_it() {
+    for (rule, expected) in [
+        ("-i lo", true),
+        ("-s 10.0.0.0/24 -p tcp --dport 9400", true),
+        ("-p tcp --dport 80", false),
+        ("-s 198.51.100.8/32", false),
+        ("-i wg0", false),
+        ("! -i eth0", false),
+    ] {
+        let firewall = Firewall::with("DROP", &format!("-A INPUT {rule} -j ACCEPT"));
+        assert_eq!(firewall.closes(80), expected, "{rule}");
+    }
 }

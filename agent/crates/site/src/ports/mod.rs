@@ -9,11 +9,14 @@
 //! client's own address, through a `transparent` socket. [`sampling`] judges a release whose responses the proxy does not
 //! see.
 //!
-//! `route` chooses the node for a connection. `stores` forwards the ports of the stores that stay on one host. `survey` finds out on which nodes a port responds, and
+//! `route` finds the node for a connection. If there are several, `balancing` chooses, by a strategy or by their `loads`.
+//! `stores` forwards the ports of the stores that stay on one host. `survey` finds out on which nodes a port responds, and
 //! `path` whether a visitor's connection can reach this node's server.
 
+mod balancing;
 mod clients;
 mod ending;
+mod loads;
 mod passthrough;
 mod path;
 mod route;
@@ -26,6 +29,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -34,6 +38,7 @@ use basic_agent_app::service::Service;
 use basic_agent_app::supervisor::Supervisor;
 use basic_agent_cluster::checks;
 use basic_agent_cluster::instrumentation::{Encoder, Monitored};
+use basic_agent_cluster::operations::Strategies;
 use basic_agent_cluster::os::addresses;
 use basic_agent_cluster::routing::maintenance_page::MaintenancePage;
 use basic_agent_cluster::rpc::Rpc;
@@ -44,7 +49,7 @@ use basic_agent_cluster::tunnel::relay::PORT_CONNECTIONS_MAX;
 use basic_agent_cluster::tunnel::transfers::Transfers;
 use basic_agent_cluster::writer::Writer;
 use basic_agent_config::PublicConfig;
-use basic_agent_config::{Config, ForwardedPort, StoreSettings};
+use basic_agent_config::{Config, ForwardedPort, Loaded, StoreSettings};
 use basic_agent_types::finding::Finding;
 use basic_balancer::ClientFilter;
 use basic_balancer::Stream;
@@ -63,6 +68,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, info};
 
+use self::balancing::{Balancing, Timed};
 use self::route::Route;
 use crate::bans::KnownBans;
 
@@ -109,6 +115,9 @@ pub struct Forwarder {
     public: PublicConfig,
     began: Instant,
     clients: Arc<clients::Clients>,
+    balancing: Balancing,
+    /// Whether a visitor has been passed to this node's server since the last check of the `path`.
+    is_visited: AtomicBool,
     /// It needs the certificates, which are opened later.
     maintenance: SetOnce<MaintenancePage>,
     /// By public port.
@@ -161,6 +170,8 @@ impl Forwarder {
             public,
             began: Instant::now(),
             clients: Arc::default(),
+            balancing: Balancing::new(),
+            is_visited: AtomicBool::new(false),
             maintenance: SetOnce::new(),
             containers: tokio::sync::Mutex::default(),
             permits: Arc::new(Semaphore::new(CONNECTIONS_MAX as usize)),
@@ -189,6 +200,11 @@ impl Forwarder {
             std::future::ready(
                 basic_agent_cluster::rpc::running(&asked).map(|this| this.connections()),
             )
+        });
+        let asked = Arc::downgrade(&this);
+        this.parts.rpc.handle(loads::METHOD, move |()| {
+            let this = basic_agent_cluster::rpc::running(&asked);
+            std::future::ready(this.map(|this| this.balancing.loads.own()))
         });
         this
     }
@@ -219,6 +235,11 @@ impl Forwarder {
     /// The clients of `[public] web_ports` wait until this is called.
     pub fn set_maintenance_page(&self, page: MaintenancePage) {
         let _ = self.maintenance.set(page);
+    }
+
+    /// The proxy's strategy applies to the passed connections from now on.
+    pub fn set_strategies(&self, strategies: Strategies, settings: watch::Receiver<Loaded>) {
+        let _ = self.balancing.strategies.set((strategies, settings));
     }
 
     /// The open connections of this node's clients.
@@ -301,6 +322,7 @@ impl Forwarder {
     async fn connect_client(&self, client: Client) -> io::Result<Option<Local>> {
         let is_site = |ports: &[u16]| ports.contains(&client.port);
         if is_site(&self.public.passthrough) || is_site(&self.public.ports) {
+            self.is_visited.store(true, Ordering::Relaxed);
             self.connect_as(client).await
         } else {
             self.connect_here(client.port).await.map(Some)
@@ -483,11 +505,7 @@ impl Forwarder {
         }
     }
 
-    async fn forward(
-        &self,
-        mut stream: TcpStream,
-        stopping: watch::Receiver<bool>,
-    ) -> io::Result<()> {
+    async fn forward(&self, stream: TcpStream, stopping: watch::Receiver<bool>) -> io::Result<()> {
         stream.set_nodelay(true)?;
         // A diverted connection keeps the address for which it was meant.
         let to = stream.local_addr()?;
@@ -519,7 +537,9 @@ impl Forwarder {
             BUSY_MAX
         };
         // An idle connection must not carry the memory of this search.
-        let outcome = match Box::pin(self.await_route(from, to)).await {
+        let (route, choice) = Box::pin(self.await_route(from, to)).await;
+        let mut stream = Timed::new(stream, choice);
+        let outcome = match route {
             Route::Here(local) => self.relay_here(&mut stream, local, port, closing).await,
             Route::Peer(mut server) => {
                 port_relay::run(
@@ -546,7 +566,7 @@ impl Forwarder {
         };
         if outcome.is_err() {
             // A reset keeps the client from taking a part of a response for the whole.
-            socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
+            socket2::SockRef::from(&stream.stream).set_linger(Some(Duration::ZERO))?;
         }
         outcome
     }

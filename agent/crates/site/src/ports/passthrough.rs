@@ -10,11 +10,10 @@ use std::time::{Duration, Instant};
 
 use basic_agent_cluster::health::LocalHealth;
 use basic_agent_cluster::os::addresses;
-use basic_agent_config::WITNESS_LABEL;
 use basic_agent_types::autopilot::Phase;
 use basic_agent_types::candidacy::{ConditionKind, NodeCondition, Symptom};
 use basic_balancer::probe::AppState;
-use basic_membership::{AnnouncedState, Member, MemberState};
+use basic_membership::{AnnouncedState, Member};
 use basic_os::unit;
 use futures_util::future::{FutureExt as _, OptionFuture, join_all};
 use tokio::net::TcpStream;
@@ -59,6 +58,7 @@ impl Forwarder {
                 join_all(listening),
                 self.drain_when_unfit(),
                 self.retire_when_drained(),
+                self.keep_asking_for_loads(),
                 self.keep_checking_path()
             );
         }
@@ -110,8 +110,8 @@ impl Forwarder {
         let bans = &self.clients.bans;
         Ok(!target.ip().is_loopback()
             && bans.keeps_from_container(client.from, client.port, target.port())
-            // The set-up checks the visitor's path from this address.
-            && transparent::foreign_address(self.parts.advertised) != Some(client.from))
+            // The set-up checks the visitor's path from these addresses.
+            && transparent::foreign_addresses(self.parts.advertised).all(|it| it != client.from))
     }
 
     /// Whatever the state of the app.
@@ -139,36 +139,6 @@ impl Forwarder {
         };
         server.set_nodelay(true)?;
         Ok(server)
-    }
-
-    /// The nodes of an app that runs on all of them, in the order in which they are tried for one connection.
-    pub(super) fn balanced(&self, port: u16) -> Vec<Member> {
-        let writer = self
-            .public
-            .writer_ports
-            .contains(&port)
-            .then(|| self.writer())
-            .flatten();
-        let members = self.parts.cluster.members();
-        let is_writer = |member: &Member| Some(member.id.as_str()) == writer.as_deref();
-        let is_usable = |member: &&Member| {
-            member.live
-                && !member.metadata.labels.contains_key(WITNESS_LABEL)
-                && !member.directive.failed
-                && (member.weight() > 0 || is_writer(member))
-        };
-        let mut nodes = Vec::from_iter(members.iter().filter(is_usable).cloned());
-        nodes.sort_by_cached_key(|member| {
-            let is_fit = member.metadata.app.healthy
-                && member.state == MemberState::Active
-                && !member.directive.drain;
-            let conditions = self.parts.supervisor.context.conditions.of(member);
-            let is_impaired = conditions.iter().any(NodeCondition::impairs_requests);
-            // The least of such exponential draws falls to each node in proportion to its weight.
-            let draw = rand::random::<f64>().ln().abs() / f64::from(member.weight());
-            (!is_fit, !is_writer(member), is_impaired, draw.to_bits())
-        });
-        nodes
     }
 
     /// Returns when the maintenance mode closes this port.

@@ -3,8 +3,11 @@
 //! The agent's other checks connect from the host's own address, and so never use the mark and the route that a visitor's
 //! connection needs. This one connects from a foreign address. A server that is down or overloaded fails both kinds, and has
 //! conditions of its own.
+//!
+//! That connection arrives on `lo`, which most firewalls accept. So the firewall's rules are read too.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use basic_agent_cluster::conditions::Observer;
@@ -19,6 +22,30 @@ const INTERVAL: Duration = Duration::from_secs(15);
 const CONNECT_MAX: Duration = Duration::from_millis(1500);
 /// A full queue of the server drops connections at random, so one round proves nothing.
 const FAILURES_MIN: u32 = 3;
+const CLOSED_ADVICE: &str = "open the site's ports, as with `sudo ufw allow 80,443/tcp`. If visitors come only through a tunnel, add firewall:NUMBER to [app] dismiss";
+
+/// Whether the firewall shuts the visitors out. No IO.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+enum Closure {
+    #[default]
+    Open,
+    /// The visitors of this round may have come before it.
+    New,
+    Lasting,
+    /// Visitors have another way, such as a tunnel.
+    Bypassed,
+}
+
+impl Closure {
+    fn after(self, is_closed: bool, is_visited: bool) -> Self {
+        match self {
+            _ if !is_closed => Self::Open,
+            Self::Open => Self::New,
+            Self::New | Self::Lasting if !is_visited => Self::Lasting,
+            _ => Self::Bypassed,
+        }
+    }
+}
 
 /// What one round has found.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -63,6 +90,7 @@ impl Forwarder {
             return std::future::pending().await;
         };
         let mut failures = Failures::default();
+        let mut closure = Closure::default();
         loop {
             if failures == Failures::default() || failures.is_broken() {
                 sleep(INTERVAL).await;
@@ -72,19 +100,34 @@ impl Forwarder {
             let broken = failures
                 .is_broken()
                 .then(|| NodeCondition::new(ConditionKind::PathBroken, reason));
-            self.parts
-                .supervisor
-                .context
-                .conditions
-                .report(Observer::Path, broken);
+            let is_visited = self.is_visited.swap(false, Ordering::Relaxed);
+            closure = closure.after(self.has_closed_ports(), is_visited);
+            let reason = format!("its firewall admits nobody to port {port}");
+            let closed = (closure == Closure::Lasting)
+                .then(|| NodeCondition::new(ConditionKind::PortsClosed, reason));
+            let conditions = &self.parts.supervisor.context.conditions;
+            conditions.report(Observer::Path, broken.into_iter().chain(closed));
         }
+    }
+
+    /// A port that was limited at the set-up is meant to be.
+    fn has_closed_ports(&self) -> bool {
+        let public = &self.public;
+        let ports = match &public.web_ports[..] {
+            [] => &public.passthrough,
+            web_ports => web_ports,
+        };
+        !ports.iter().any(|port| public.limited.contains(port))
+            && self.clients.bans.closes_all(ports)
     }
 
     pub(super) fn path_finding(&self) -> Option<Finding> {
         let own = self.parts.supervisor.context.conditions.own();
-        let broken = own
-            .into_iter()
-            .find(|condition| condition.kind == ConditionKind::PathBroken)?;
+        let (broken, advice) = own.into_iter().find_map(|condition| match condition.kind {
+            ConditionKind::PathBroken => Some((condition, transparent::PATH_ADVICE)),
+            ConditionKind::PortsClosed => Some((condition, CLOSED_ADVICE)),
+            _ => None,
+        })?;
         let node = self.parts.cluster.identity().id.as_str();
         let finding = Finding::error(
             Kind::PassthroughInactive,
@@ -95,7 +138,7 @@ impl Forwarder {
                 .about(node)
                 .subject("visitors")
                 .cause(broken.reason)
-                .next(transparent::PATH_ADVICE),
+                .next(advice),
         )
     }
 
@@ -130,6 +173,19 @@ mod tests {
     fn is_broken(rounds: &[Round]) -> bool {
         let all = rounds.iter().copied();
         all.fold(Failures::default(), Failures::after).is_broken()
+    }
+
+    #[test]
+    fn closed_ports_count_until_a_visitor_comes_all_the_same() {
+        let is_lasting = |rounds: &[(bool, bool)]| {
+            let after = |closure: Closure, round: &(bool, bool)| closure.after(round.0, round.1);
+            rounds.iter().fold(Closure::default(), after) == Closure::Lasting
+        };
+        let [quiet, visited, open] = [(true, false), (true, true), (false, true)];
+        assert!(is_lasting(&[visited, quiet]));
+        assert!(!is_lasting(&[quiet]) && !is_lasting(&[quiet, quiet, open]));
+        assert!(!is_lasting(&[quiet, visited, quiet, quiet]));
+        assert!(is_lasting(&[quiet, visited, open, quiet, quiet]));
     }
 
     #[test]

@@ -4,12 +4,17 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use basic_balancer::Stream;
-use basic_membership::Member;
+use basic_agent_cluster::routing::is_near;
+use basic_agent_config::WITNESS_LABEL;
+use basic_agent_types::candidacy::NodeCondition;
+use basic_balancer::{EndpointId, Stream};
+use basic_membership::{Member, MemberState};
+use rand::seq::SliceRandom as _;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
+use super::balancing::{Candidate, Choice};
 use super::{BIND_GRACE, CONNECT_TIMEOUT, Client, Forwarder, Local, RETRY_INTERVAL};
 
 /// A node that has lacked a majority for this long during a client's wait lets its own web server respond.
@@ -30,13 +35,21 @@ pub(super) enum Route {
 }
 
 impl Forwarder {
-    pub(super) async fn await_route(&self, from: IpAddr, to: SocketAddr) -> Route {
+    /// Also returns the balancer's choice, if it has made that.
+    pub(super) async fn await_route(
+        &self,
+        from: IpAddr,
+        to: SocketAddr,
+    ) -> (Route, Option<Choice>) {
         let port = to.port();
         let client = Client {
             port,
             from,
             to: Some(to.ip().to_canonical()),
         };
+        if self.is_balanced(client) {
+            self.balancing.loads.note_arrival();
+        }
         let began = Instant::now();
         let mut had_majority = began;
         while began.elapsed() < WAIT_MAX {
@@ -51,10 +64,8 @@ impl Forwarder {
                 had_majority = Instant::now();
             } else if had_majority.elapsed() >= NO_MAJORITY_WAIT {
                 let connecting = timeout(CONNECT_TIMEOUT, self.connect_unchecked(client)).await;
-                return connecting
-                    .ok()
-                    .and_then(Result::ok)
-                    .map_or(Route::Nowhere, Route::WithoutApp);
+                let server = connecting.ok().and_then(Result::ok);
+                return (server.map_or(Route::Nowhere, Route::WithoutApp), None);
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -62,7 +73,7 @@ impl Forwarder {
             port,
             "closing a client's connection, because its service is up on no node"
         );
-        Route::Nowhere
+        (Route::Nowhere, None)
     }
 
     /// An agent that is starting has yet to reach the others.
@@ -85,14 +96,58 @@ impl Forwarder {
         }
     }
 
-    /// The writer comes first. A web server answers the challenges for its certificates there.
-    pub(super) fn nodes_for(&self, client: Client) -> Vec<Member> {
+    /// Whether any node may serve the client.
+    fn is_balanced(&self, client: Client) -> bool {
+        self.public.passthrough.contains(&client.port)
+            && !self.parts.supervisor.context.is_app_on_writer()
+            && !self.public.writer_ports.contains(&client.port)
+            && !self.stays_here(client)
+    }
+
+    /// The nodes of an app that runs on all of them.
+    pub(super) fn candidates(&self) -> Vec<Candidate> {
+        let writer = self.writer();
+        let members = self.parts.cluster.members();
+        let is_usable = |member: &&Member| {
+            member.live
+                && !member.metadata.labels.contains_key(WITNESS_LABEL)
+                && !member.directive.failed
+        };
+        let candidate = |member: &Member| {
+            let conditions = self.parts.supervisor.context.conditions.of(member);
+            Candidate {
+                member: member.clone(),
+                is_fit: is_in_service(member)
+                    && member.weight() > 0
+                    && !conditions.iter().any(NodeCondition::impairs_requests),
+                is_near: is_near(&member.metadata.labels, members.iter().as_slice()),
+                is_writer: writer.as_deref() == Some(member.id.as_str()),
+            }
+        };
+        members.iter().filter(is_usable).map(candidate).collect()
+    }
+
+    /// The order in which the nodes are tried, apart from the balancer's choices. The writer comes first for `writer_ports`,
+    /// because a web server answers the challenges for its certificates there.
+    fn nodes_for(&self, client: Client) -> Vec<Member> {
         let port = client.port;
         let is_passed = self.public.passthrough.contains(&port);
         if is_passed && !self.parts.supervisor.context.is_app_on_writer() {
-            let mut nodes = self.balanced(port);
-            nodes.sort_by_key(|member| !(member.is_self && self.stays_here(client)));
-            return nodes;
+            let is_first =
+                |it: &Candidate| it.is_writer && self.public.writer_ports.contains(&port);
+            let mut nodes = self.candidates();
+            nodes.retain(|it| it.member.weight() > 0 || is_first(it));
+            nodes.shuffle(&mut rand::rng());
+            nodes.sort_by_key(|it| {
+                let stays = it.member.is_self && self.stays_here(client);
+                (
+                    !stays,
+                    !is_in_service(&it.member),
+                    !is_first(it),
+                    !it.is_fit,
+                )
+            });
+            return nodes.into_iter().map(|it| it.member).collect();
         }
         let writer = self.writer();
         let is_writer = |member: &Member| writer.as_deref() == Some(member.id.as_str());
@@ -112,9 +167,22 @@ impl Forwarder {
         nodes
     }
 
-    async fn connect_anywhere(&self, client: Client) -> Option<Route> {
+    async fn connect_anywhere(&self, client: Client) -> Option<(Route, Option<Choice>)> {
         let port = client.port;
-        for node in self.nodes_for(client) {
+        let is_balanced = self.is_balanced(client);
+        if is_balanced {
+            self.balancing.prepare(&self.candidates());
+        }
+        let mut nodes = self.nodes_for(client);
+        let mut tried = Vec::new();
+        while !nodes.is_empty() {
+            let choice = is_balanced.then(|| self.balancing.choose(client.from, &tried));
+            let chosen = choice.flatten().and_then(|choice| {
+                let is_chosen = |node: &Member| node.id.as_str() == choice.node().as_str();
+                Some((nodes.iter().position(is_chosen)?, choice))
+            });
+            let (index, choice) = chosen.unzip();
+            let node = nodes.remove(index.unwrap_or(0));
             let connecting = async {
                 if node.is_self {
                     Ok(self
@@ -134,8 +202,13 @@ impl Forwarder {
                 () = self.until_worth_leaving(&node, client) => Err(io::ErrorKind::TimedOut.into()),
             };
             match outcome {
-                Ok(server) => return Some(server),
+                Ok(server) => {
+                    choice.iter().for_each(Choice::note_accepted);
+                    return Some((server, choice));
+                }
                 Err(error) => {
+                    choice.iter().for_each(|it| it.note_failure(&error));
+                    tried.push(EndpointId::new(node.id.as_str()));
                     debug!(%error, port, node = %node.id, "a node does not take a connection");
                 }
             }
@@ -152,4 +225,8 @@ impl Forwarder {
             sleep(RECONSIDER_INTERVAL).await;
         }
     }
+}
+
+fn is_in_service(member: &Member) -> bool {
+    member.metadata.app.healthy && member.state == MemberState::Active && !member.directive.drain
 }

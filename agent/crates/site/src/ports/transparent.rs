@@ -18,20 +18,29 @@ use crate::rules::SOURCE_PORTS_END;
 const SOURCE_PORTS: [(Range<u16>, usize); 2] = [(1..1024, 8), (10_000..SOURCE_PORTS_END, 24)];
 /// A private address that a default route covers.
 const STRANGER: Ipv4Addr = Ipv4Addr::new(10, 255, 255, 254);
+/// An address of the range that Tailscale uses, and that its rules accept on one interface alone.
+const STRANGER_OF_VPN: Ipv4Addr = Ipv4Addr::new(100, 127, 255, 254);
 /// What to do if connections from a foreign address get no response.
 pub const PATH_ADVICE: &str = "`sudo ip rule` must show the agent's rules before any that sends their marks elsewhere, and no rule in `sudo nft list ruleset` or `sudo iptables-save` may drop or mark the site's packets on the interface lo";
 
 /// An address that is not this host's, and to which it has a route. A private one is exempt from the host's rules about
 /// sources, so that an allow list does not look like a broken path.
 pub fn foreign_address(own: IpAddr) -> Option<IpAddr> {
+    foreign_addresses(own).next()
+}
+
+/// See [`foreign_address`]. They are in different networks, because a rule may drop only one.
+pub fn foreign_addresses(own: IpAddr) -> impl Iterator<Item = IpAddr> {
     let neighbor = match own {
         IpAddr::V4(own) if own.is_private() => Some(Ipv4Addr::from_bits(own.to_bits() ^ 1)),
         _ => None,
     };
-    let candidates = [Some(STRANGER), neighbor].into_iter().flatten();
-    candidates
-        .map(IpAddr::from)
-        .find(|address| addresses::source_for(*address).is_ok_and(|source| source != *address))
+    let is_foreign = |address: &Ipv4Addr| {
+        addresses::source_for((*address).into()).is_ok_and(|source| source != *address)
+    };
+    let private = [STRANGER].into_iter().chain(neighbor).find(is_foreign);
+    let of_vpn = Some(STRANGER_OF_VPN).filter(is_foreign);
+    private.into_iter().chain(of_vpn).map(IpAddr::from)
 }
 
 pub(super) fn socket(address: IpAddr) -> io::Result<TcpSocket> {
