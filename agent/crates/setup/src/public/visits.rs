@@ -139,8 +139,11 @@ impl Visit {
     /// Fails if the request hangs when it comes from a foreign address. Only such a one uses the marks and the routes that
     /// visitors need. Any response will do, and so does a refusal, because the server may admit only some addresses.
     fn require_foreign_path(&self) -> Result<()> {
-        let mut strangers = transparent::foreign_addresses(self.address.ip());
-        strangers.try_for_each(|stranger| self.require_path_from(stranger))
+        let strangers = transparent::foreign_addresses(self.address.ip())
+            .map_err(|error| Error::Failed(format!("cannot read the host's routes: {error}")))?;
+        strangers
+            .into_iter()
+            .try_for_each(|stranger| self.require_path_from(stranger))
     }
 
     fn require_path_from(&self, stranger: IpAddr) -> Result<()> {

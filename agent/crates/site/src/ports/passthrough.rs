@@ -110,8 +110,8 @@ impl Forwarder {
         let bans = &self.clients.bans;
         Ok(!target.ip().is_loopback()
             && bans.keeps_from_container(client.from, client.port, target.port())
-            // The set-up checks the visitor's path from these addresses.
-            && transparent::foreign_addresses(self.parts.advertised).all(|it| it != client.from))
+            // The set-up checks the visitor's path from this address.
+            && transparent::foreign_address(self.parts.advertised) != Some(client.from))
     }
 
     /// Whatever the state of the app.

@@ -1,6 +1,8 @@
 //! Sockets that accept connections to any address, or connect from any. They need `CAP_NET_RAW`, and the kernel's
 //! [`rules`](crate::rules).
 
+use std::collections::BTreeSet;
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
@@ -10,6 +12,8 @@ use basic_os::direct;
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 
+use crate::address_set::mapped;
+use crate::firewall::is_private;
 use crate::rules::SOURCE_PORTS_END;
 
 /// A connection must differ from the visitor's own ones to the same address, or the kernel would mix up their packets. No
@@ -18,29 +22,48 @@ use crate::rules::SOURCE_PORTS_END;
 const SOURCE_PORTS: [(Range<u16>, usize); 2] = [(1..1024, 8), (10_000..SOURCE_PORTS_END, 24)];
 /// A private address that a default route covers.
 const STRANGER: Ipv4Addr = Ipv4Addr::new(10, 255, 255, 254);
-/// An address of the range that Tailscale uses, and that its rules accept on one interface alone.
+/// An address of the range that Tailscale uses, whose routes are not in the main table.
 const STRANGER_OF_VPN: Ipv4Addr = Ipv4Addr::new(100, 127, 255, 254);
+/// A host with containers can have many.
+const NETWORKS_MAX: usize = 8;
 /// What to do if connections from a foreign address get no response.
 pub const PATH_ADVICE: &str = "`sudo ip rule` must show the agent's rules before any that sends their marks elsewhere, and no rule in `sudo nft list ruleset` or `sudo iptables-save` may drop or mark the site's packets on the interface lo";
 
 /// An address that is not this host's, and to which it has a route. A private one is exempt from the host's rules about
 /// sources, so that an allow list does not look like a broken path.
 pub fn foreign_address(own: IpAddr) -> Option<IpAddr> {
-    foreign_addresses(own).next()
-}
-
-/// See [`foreign_address`]. They are in different networks, because a rule may drop only one.
-pub fn foreign_addresses(own: IpAddr) -> impl Iterator<Item = IpAddr> {
     let neighbor = match own {
         IpAddr::V4(own) if own.is_private() => Some(Ipv4Addr::from_bits(own.to_bits() ^ 1)),
         _ => None,
     };
-    let is_foreign = |address: &Ipv4Addr| {
-        addresses::source_for((*address).into()).is_ok_and(|source| source != *address)
+    let mut candidates = [STRANGER].into_iter().chain(neighbor).map(IpAddr::from);
+    candidates.find(is_foreign)
+}
+
+/// A [`foreign_address`], and one of each other private network that the host has a route to. A VPN's rule drops only its own.
+pub fn foreign_addresses(own: IpAddr) -> io::Result<Vec<IpAddr>> {
+    let routed = in_routed_networks(&fs::read_to_string("/proc/net/route")?);
+    let others = routed.into_iter().chain([STRANGER_OF_VPN.into()]);
+    let others = others.filter(|address| is_private(mapped(*address)) && is_foreign(address));
+    Ok(foreign_address(own)
+        .into_iter()
+        .chain(others.take(NETWORKS_MAX))
+        .collect())
+}
+
+/// The last but one address of each network in proc_net(5)'s list, which has numbers in the host's byte order.
+fn in_routed_networks(routes: &str) -> BTreeSet<IpAddr> {
+    let address = |text: &str| Some(u32::from_be(u32::from_str_radix(text, 16).ok()?));
+    let of_route = |line: &str| {
+        let fields = Vec::from_iter(line.split_whitespace());
+        let last = address(fields.get(1)?)? | !address(fields.get(7)?)?;
+        Some(Ipv4Addr::from_bits(last & !1).into())
     };
-    let private = [STRANGER].into_iter().chain(neighbor).find(is_foreign);
-    let of_vpn = Some(STRANGER_OF_VPN).filter(is_foreign);
-    private.into_iter().chain(of_vpn).map(IpAddr::from)
+    routes.lines().filter_map(of_route).collect()
+}
+
+fn is_foreign(address: &IpAddr) -> bool {
+    addresses::source_for(*address).is_ok_and(|source| source != *address)
 }
 
 pub(super) fn socket(address: IpAddr) -> io::Result<TcpSocket> {
@@ -96,4 +119,18 @@ async fn connect_from(
         }
     }
     Err(ErrorKind::AddrInUse.into())
+}
+
+#[cfg(all(test, target_endian = "little"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_route_gives_one_address() {
+        let routes = "Iface Destination Gateway Flags RefCnt Use Metric Mask MTU
+            wg0 0000080A 00000000 0001 0 0 0 00FFFFFF 0
+            eth0 00004064 00000000 0001 0 0 0 0000C0FF 0";
+        let found = Vec::from_iter(in_routed_networks(routes).iter().map(IpAddr::to_string));
+        assert_eq!(found, ["10.8.0.254", "100.127.255.254"]);
+    }
 }
