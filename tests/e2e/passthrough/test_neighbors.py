@@ -109,11 +109,11 @@ def test_visitors_get_through_beside_a_vpn_and_never_around_the_agent(site_behin
         "nft delete table inet office",
     )
 
-    chain = f"type filter hook prerouting priority raw; iif eth0 ip saddr {STRANGER}"
-    site.assert_ban_holds(
-        f"nft 'table inet bans {{ chain early {{ {chain} ip daddr {first.address} drop; }}; }}'",
-        "nft delete table inet bans",
-    )
+    for hook, test in ("prerouting", ""), ("input", f"ip daddr {first.address}"):
+        chain = f"type filter hook {hook} priority raw; iif eth0 ip saddr {STRANGER} {test} drop"
+        site.assert_ban_holds(
+            f"nft 'table inet bans {{ chain bans {{ {chain}; }}; }}'", "nft delete table inet bans"
+        )
 
     # A writer that visitors cannot reach gives its role up, and says why.
     first.sh(f"ip rule add {FOREIGN_RULE}")

@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 
 use crate::address_set::{Bans, mapped};
-use crate::firewall::{Family, Firewall, is_private};
+use crate::firewall::{Firewall, family_of, is_private};
 
 /// The bans that this host's kernel does not apply to a visitor.
 #[derive(Debug, Default)]
@@ -71,7 +71,8 @@ impl KnownBans {
         let has_own_say = || {
             let own = self.own.read();
             is_private(mapped(client))
-                && (!own.ports.contains(&port) || own.firewall.limits(port, Family::V4))
+                && (!own.ports.contains(&port)
+                    || own.firewall.limits(port, family_of(mapped(client))))
         };
         self.peers.read().iter().any(|(node, report)| {
             let unlisted = report.unlisted.get(&port);

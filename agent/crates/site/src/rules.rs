@@ -34,8 +34,9 @@ const ARRIVED_MARK: &str = "0x9401";
 const REFUSED_MARK: &str = "0x9402";
 /// A connection has one mark, which other rules may overwrite, but many labels. This one is for a connection from a foreign address.
 const PASSED_LABEL: u8 = 94;
-/// The agent's own connection is not diverted, also if a later rule changes its TTL. It would otherwise loop.
-const DIRECT_LABEL: u8 = 95;
+/// The agent's own packets get this traffic class, in case a later rule changes their TTL. Diverting them would be a loop.
+/// It is `9400:1`, which older versions of `nft` cannot parse.
+const DIRECT_CLASS: &str = "0x94000001";
 /// The chains that mark packets come after iptables' table `mangle`, whose rules could replace the mark.
 const AFTER_MANGLE: i32 = -140;
 const ROUTES: &str = "9400";
@@ -191,9 +192,11 @@ impl Rules {
         let udp = rule("iif != lo udp dport", &self.closed_udp, "drop");
         // `notrack` leaves a packet alone that has been given a zone.
         let track = "ct zone set 0";
-        let on_loopback = ["oif lo tcp dport", "oif lo tcp sport"]
-            .map(|condition| rule(condition, &self.ipv4, track))
-            .concat();
+        let requests = rule(
+            &format!("oif lo fib saddr type != local tcp sport < {SOURCE_PORTS_END} tcp dport"),
+            &self.ipv4,
+            track,
+        );
         let responses = rule(
             &format!("fib daddr type != local tcp dport < {SOURCE_PORTS_END} tcp sport"),
             &self.ipv4,
@@ -220,7 +223,7 @@ impl Rules {
                     iif lo ct label {PASSED_LABEL} ct direction reply meta mark set {MARK} accept
                     ct label {PASSED_LABEL} ct direction reply meta mark set {ARRIVED_MARK} accept
                     ct direction reply accept
-                    iif lo ct label {DIRECT_LABEL} accept
+                    iif lo meta priority {DIRECT_CLASS} accept
                     iif lo ip ttl {TTL} accept
                     iif lo ip6 hoplimit {TTL} accept
                     fib daddr type != local accept
@@ -236,13 +239,13 @@ impl Rules {
                 }}
                 chain keep_tracking {{
                     type filter hook output priority -500;
-                    {on_loopback}
+                    {requests}
                     {responses}
                 }}
-                chain label_direct {{
-                    type filter hook output priority -190;
-                    oif lo ct state new ip ttl {TTL} ct label set {DIRECT_LABEL}
-                    oif lo ct state new ip6 hoplimit {TTL} ct label set {DIRECT_LABEL}
+                chain classify_direct {{
+                    type filter hook output priority -500;
+                    oif lo ip ttl {TTL} meta priority set {DIRECT_CLASS}
+                    oif lo ip6 hoplimit {TTL} meta priority set {DIRECT_CLASS}
                 }}
                 chain responses {{
                     type route hook output priority {AFTER_MANGLE};

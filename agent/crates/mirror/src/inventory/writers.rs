@@ -9,6 +9,7 @@ use basic_os::host::process::Process;
 
 use super::protocol::Scope;
 use crate::inspect::service::Service;
+use crate::system::cron;
 use crate::update;
 
 #[derive(Default)]
@@ -116,7 +117,6 @@ fn writer_of(process: &Process, scope: &Scope) -> Option<Option<Writer>> {
             kind,
         })
     };
-    let is_listed = |process: &Process| scope.processes.contains(&process.pid);
     let is_accounts = |process: &Process| {
         process
             .user()
@@ -132,12 +132,15 @@ fn writer_of(process: &Process, scope: &Scope) -> Option<Option<Writer>> {
             writer("a command or a job of the app", WriterKind::LaunchedByAgent)
         }
         None if !process.is_alive() => return None,
-        _ if scope.processes.is_empty() => None,
-        _ if is_listed(process) || process.ancestors().any(|ancestor| is_listed(&ancestor)) => {
-            writer(&process.name, WriterKind::App)
-        }
+        _ if is_listed(process, scope) => writer(&process.name, WriterKind::App),
         _ => None,
     })
+}
+
+/// Whether it is one of the app's processes without a unit, or descends from one.
+fn is_listed(process: &Process, scope: &Scope) -> bool {
+    let has = |process: &Process| scope.processes.contains(&process.pid);
+    !scope.processes.is_empty() && (has(process) || process.ancestors().any(|it| has(&it)))
 }
 
 /// Whether a person or a schedule has started it. A request may wait for any other process, such as a worker or a container.
@@ -148,9 +151,14 @@ fn is_command(process: &Process, writer: Option<&Writer>, scope: &Scope) -> bool
         None => writer.is_none() && !process.has_other_namespace("mnt"),
         Some(unit) if scope.units.contains(&unit) => false,
         Some(unit) if unit == scope.agent_unit => is_job(),
+        // A daemon has left the cron that started it.
+        Some(unit) if unit == cron::UNIT => process.ancestors().any(|it| it.name == "cron"),
         Some(unit) => scope.schedulers.contains(&unit) || writer.is_none() && runs_once(&unit),
     };
-    is_command && !process.has_other_namespace("pid") && process.is_alive()
+    is_command
+        && !is_listed(process, scope)
+        && !process.has_other_namespace("pid")
+        && process.is_alive()
 }
 
 /// Whether `systemd-run` has made the unit, or the team has written it for a task. Asking systemd could delay the responses.

@@ -101,11 +101,14 @@ impl Firewall {
                 client: sender,
             })
         };
-        let holds_at = |hook| {
-            is_dropped(hook, Sender::At(client))
-                && is_dropped(hook, Sender::Stranger) == like_stranger
+        let sender = match like_stranger && is_private(client) {
+            true => Sender::Nearby(client),
+            false => Sender::At(client),
         };
-        holds_at(Hook::Input) || !like_stranger && holds_at(Hook::Early)
+        let holds_at =
+            |hook| is_dropped(hook, sender) && is_dropped(hook, Sender::Stranger) == like_stranger;
+        // The rules against forged private addresses are early ones.
+        holds_at(Hook::Input) || !like_stranger && !is_private(client) && holds_at(Hook::Early)
     }
 }
 
@@ -119,7 +122,7 @@ fn private_networks() -> AddressSet {
     PRIVATE_NETWORKS.into_iter().flat_map(parse_range).collect()
 }
 
-fn family_of(client: Ipv6Addr) -> Family {
+pub(crate) fn family_of(client: Ipv6Addr) -> Family {
     client.to_ipv4_mapped().map_or(Family::V6, |_| Family::V4)
 }
 

@@ -58,7 +58,8 @@ fn rule(words: &[&str], sets: &Sets) -> Option<Rule> {
         let argument = |place: usize| words.get(index + place).copied().unwrap_or("");
         let verdict = match (*option, argument(1)) {
             ("-j", "ACCEPT") => Verdict::Accept,
-            ("-j", "DROP" | "REJECT" | "TARPIT" | "NFQUEUE") => Verdict::Drop,
+            ("-j", "DROP" | "REJECT" | "TARPIT") => Verdict::Drop,
+            ("-j", "NFQUEUE") => Verdict::Queue,
             ("-j", "RETURN") => Verdict::Return,
             ("-j", chain) => Verdict::Jump(chain.to_owned()),
             ("-g", chain) => Verdict::Goto(chain.to_owned()),

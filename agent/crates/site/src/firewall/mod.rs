@@ -21,7 +21,7 @@ use basic_os::process::is_executable;
 use basic_os::program::Program;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::banned::is_private;
+pub(crate) use self::banned::{family_of, is_private};
 use super::address_set::AddressSet;
 
 /// The agent's table of nftables. It is no part of the host's firewall.
@@ -111,7 +111,7 @@ enum Test {
     Client(Option<AddressSet>),
     /// The destination is one unicast address, which may or may not be the site's.
     OneDestination,
-    /// The same in a ban. It is taken for this host's, because a host drops nothing else on its way in.
+    /// The same in a ban. In the hook `input`, it can only be this host's.
     ToHost,
 }
 
@@ -119,6 +119,8 @@ enum Test {
 enum Verdict {
     Accept,
     Drop,
+    /// A program decides, such as one that detects intrusions.
+    Queue,
     Return,
     Jump(String),
     Goto(String),
@@ -136,6 +138,8 @@ struct Packet<'a> {
 #[derive(Clone, Copy, PartialEq)]
 enum Sender {
     At(Ipv6Addr),
+    /// The same on any interface but `lo`, as with the client of a VPN.
+    Nearby(Ipv6Addr),
     Stranger,
     /// Any client on the outward interface.
     Outsider,
@@ -338,6 +342,10 @@ impl Table {
             match &rule.verdict {
                 Verdict::Accept => all.accepts = true,
                 Verdict::Drop => all.drops = true,
+                Verdict::Queue => {
+                    all.accepts = true;
+                    all.drops = true;
+                }
                 Verdict::Return => all.returns = true,
                 Verdict::Jump(chain) => {
                     let inner = self.follow(chain, packet, known);
@@ -405,7 +413,7 @@ impl Test {
     fn holds(&self, packet: &Packet<'_>) -> Option<bool> {
         Some(match self {
             Self::Fixed(holds) => *holds,
-            Self::ToHost if packet.hook != Hook::Forward => true,
+            Self::ToHost if packet.hook == Hook::Input => true,
             Self::Unknown | Self::OneDestination | Self::ToHost => return None,
             Self::Not(test) => !test.holds(packet)?,
             Self::Family(family) => *family == packet.family,
@@ -413,12 +421,14 @@ impl Test {
             Self::PublishedPort(ranges) => {
                 ranges.iter().any(|range| range.contains(&packet.published))
             }
-            Self::Interface(names) if packet.client == Sender::Anybody => {
+            Self::Interface(names)
+                if matches!(packet.client, Sender::Anybody | Sender::Nearby(_)) =>
+            {
                 return names.iter().all(|name| name == "lo").then_some(false);
             }
             Self::Interface(names) => names.iter().any(|name| is_outward(name, packet.outward)),
             Self::Client(named) => match packet.client {
-                Sender::At(client) => named.as_ref()?.contains(client),
+                Sender::At(client) | Sender::Nearby(client) => named.as_ref()?.contains(client),
                 Sender::Stranger => false,
                 Sender::Outsider | Sender::Anybody => return None,
             },

@@ -130,7 +130,8 @@ fn verdict(statement: &Value) -> Option<Verdict> {
     let (name, details) = statement.as_object()?.iter().next()?;
     Some(match name.as_str() {
         "accept" => Verdict::Accept,
-        "drop" | "reject" | "queue" => Verdict::Drop,
+        "drop" | "reject" => Verdict::Drop,
+        "queue" => Verdict::Queue,
         "xt" if details["name"] == "REJECT" => Verdict::Drop,
         "return" => Verdict::Return,
         "jump" => Verdict::Jump(text(&details["target"]).to_owned()),

@@ -266,10 +266,12 @@ fn a_ban_counts_with_the_hosts_address_and_before_the_routing() {
         let rules = format!(
             "COMMIT\n*{table}\n:PREROUTING ACCEPT [0:0]
             -A PREROUTING -i eth0 {ban} -j DROP
+            -A PREROUTING -i eth0 -s 10.0.0.5/32 -j DROP
+            -A PREROUTING -s 203.0.113.8/32 -d 192.0.2.9/32 -j DROP
             -A PREROUTING -d 172.17.0.2/32 ! -i docker0 -j DROP"
         );
         let firewall = Firewall::with("ACCEPT", &rules);
-        assert!(is_banned(&firewall, "203.0.113.7", 80));
+        assert!(is_banned(&firewall, "203.0.113.7", 80) && !is_banned(&firewall, "10.0.0.5", 80));
         assert!(!is_banned(&firewall, "203.0.113.8", 80) && !firewall.limits(80, Family::V4));
     }
 }
@@ -287,4 +289,12 @@ fn a_port_is_closed_only_if_nobody_else_can_reach_it() {
         let firewall = Firewall::with("DROP", &format!("-A INPUT {rule} -j ACCEPT"));
         assert_eq!(firewall.closes(80), expected, "{rule}");
     }
+    assert!(!Firewall::with("DROP", "-A INPUT -j NFQUEUE").closes(80));
+}
+
+#[test]
+fn an_allow_list_with_an_interface_leaves_out_no_private_client() {
+    let unlisted = Firewall::with("DROP", "-A INPUT -i wg0 -j ACCEPT").unlisted([80]);
+    let has = |client: &str| unlisted[&80].contains(client.parse().unwrap());
+    assert!(has("::ffff:203.0.113.1") && !has("::ffff:10.8.0.2"));
 }

@@ -116,7 +116,7 @@ pub struct Forwarder {
     began: Instant,
     clients: Arc<clients::Clients>,
     balancing: Balancing,
-    /// Whether a visitor has been passed to this node's server since the last check of the `path`.
+    /// Whether a visitor has entered here, or has been passed here, since the last check of the `path`.
     is_visited: AtomicBool,
     /// It needs the certificates, which are opened later.
     maintenance: SetOnce<MaintenancePage>,
@@ -537,6 +537,7 @@ impl Forwarder {
             BUSY_MAX
         };
         // An idle connection must not carry the memory of this search.
+        self.is_visited.store(true, Ordering::Relaxed);
         let (route, choice) = Box::pin(self.await_route(from, to)).await;
         let mut stream = Timed::new(stream, choice);
         let outcome = match route {

@@ -22,6 +22,8 @@ const INTERVAL: Duration = Duration::from_secs(15);
 const CONNECT_MAX: Duration = Duration::from_millis(1500);
 /// A full queue of the server drops connections at random, so one round proves nothing.
 const FAILURES_MIN: u32 = 3;
+/// A visit is forgotten after this many rounds, because it may have been the operator's, from this host.
+const QUIET_ROUNDS: u32 = 20;
 const CLOSED_ADVICE: &str = "open the site's ports, as with `sudo ufw allow 80,443/tcp`. If visitors come only through a tunnel, add firewall:NUMBER to [app] dismiss";
 
 /// Whether the firewall shuts the visitors out. No IO.
@@ -32,8 +34,8 @@ enum Closure {
     /// The visitors of this round may have come before it.
     New,
     Lasting,
-    /// Visitors have another way, such as a tunnel.
-    Bypassed,
+    /// Visitors may have another way, such as a tunnel. It has the quiet rounds since the last one.
+    Bypassed(u32),
 }
 
 impl Closure {
@@ -41,8 +43,9 @@ impl Closure {
         match self {
             _ if !is_closed => Self::Open,
             Self::Open => Self::New,
-            Self::New | Self::Lasting if !is_visited => Self::Lasting,
-            _ => Self::Bypassed,
+            _ if is_visited => Self::Bypassed(0),
+            Self::Bypassed(quiet) if quiet + 1 < QUIET_ROUNDS => Self::Bypassed(quiet + 1),
+            _ => Self::Lasting,
         }
     }
 }
@@ -176,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn closed_ports_count_until_a_visitor_comes_all_the_same() {
+    fn closed_ports_count_while_no_visitor_comes_all_the_same() {
         let is_lasting = |rounds: &[(bool, bool)]| {
             let after = |closure: Closure, round: &(bool, bool)| closure.after(round.0, round.1);
             rounds.iter().fold(Closure::default(), after) == Closure::Lasting
@@ -185,6 +188,7 @@ mod tests {
         assert!(is_lasting(&[visited, quiet]));
         assert!(!is_lasting(&[quiet]) && !is_lasting(&[quiet, quiet, open]));
         assert!(!is_lasting(&[quiet, visited, quiet, quiet]));
+        assert!(is_lasting(&[&[quiet, visited][..], &[quiet; 20]].concat()));
         assert!(is_lasting(&[quiet, visited, open, quiet, quiet]));
     }
 

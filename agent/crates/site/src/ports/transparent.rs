@@ -12,8 +12,6 @@ use basic_os::direct;
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::address_set::mapped;
-use crate::firewall::is_private;
 use crate::rules::SOURCE_PORTS_END;
 
 /// A connection must differ from the visitor's own ones to the same address, or the kernel would mix up their packets. No
@@ -43,8 +41,12 @@ pub fn foreign_address(own: IpAddr) -> Option<IpAddr> {
 /// A [`foreign_address`], and one of each other private network that the host has a route to. A VPN's rule drops only its own.
 pub fn foreign_addresses(own: IpAddr) -> io::Result<Vec<IpAddr>> {
     let routed = in_routed_networks(&fs::read_to_string("/proc/net/route")?);
-    let others = routed.into_iter().chain([STRANGER_OF_VPN.into()]);
-    let others = others.filter(|address| is_private(mapped(*address)) && is_foreign(address));
+    let is_shared = |address: &Ipv4Addr| matches!(address.octets(), [100, 64..128, ..]);
+    let routed = routed
+        .into_iter()
+        .filter(|it| it.is_private() || is_shared(it));
+    let others = [STRANGER_OF_VPN].into_iter().chain(routed);
+    let others = others.map(IpAddr::from).filter(is_foreign);
     Ok(foreign_address(own)
         .into_iter()
         .chain(others.take(NETWORKS_MAX))
@@ -52,12 +54,12 @@ pub fn foreign_addresses(own: IpAddr) -> io::Result<Vec<IpAddr>> {
 }
 
 /// The last but one address of each network in proc_net(5)'s list, which has numbers in the host's byte order.
-fn in_routed_networks(routes: &str) -> BTreeSet<IpAddr> {
+fn in_routed_networks(routes: &str) -> BTreeSet<Ipv4Addr> {
     let address = |text: &str| Some(u32::from_be(u32::from_str_radix(text, 16).ok()?));
     let of_route = |line: &str| {
         let fields = Vec::from_iter(line.split_whitespace());
         let last = address(fields.get(1)?)? | !address(fields.get(7)?)?;
-        Some(Ipv4Addr::from_bits(last & !1).into())
+        Some(Ipv4Addr::from_bits(last & !1))
     };
     routes.lines().filter_map(of_route).collect()
 }
@@ -130,7 +132,7 @@ mod tests {
         let routes = "Iface Destination Gateway Flags RefCnt Use Metric Mask MTU
             wg0 0000080A 00000000 0001 0 0 0 00FFFFFF 0
             eth0 00004064 00000000 0001 0 0 0 0000C0FF 0";
-        let found = Vec::from_iter(in_routed_networks(routes).iter().map(IpAddr::to_string));
+        let found = Vec::from_iter(in_routed_networks(routes).iter().map(Ipv4Addr::to_string));
         assert_eq!(found, ["10.8.0.254", "100.127.255.254"]);
     }
 }
