@@ -35,8 +35,7 @@ const REFUSED_MARK: &str = "0x9402";
 /// A connection has one mark, which other rules may overwrite, but many labels. This one is for a connection from a foreign address.
 const PASSED_LABEL: u8 = 94;
 /// The agent's own packets get this traffic class, in case a later rule changes their TTL. Diverting them would be a loop.
-/// It is `9400:1`, which older versions of `nft` cannot parse.
-const DIRECT_CLASS: &str = "0x94000001";
+const DIRECT_CLASS: &str = "9400:1";
 /// The chains that mark packets come after iptables' table `mangle`, whose rules could replace the mark.
 const AFTER_MANGLE: i32 = -140;
 const ROUTES: &str = "9400";
