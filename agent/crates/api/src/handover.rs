@@ -64,7 +64,10 @@ async fn hand_over(
     } else if previous.as_ref() != Some(&node) {
         refuse_slot_loss(&parts.writer.logical_slots())?;
     }
-    parts.audit.note("handover", &actor, details).await?;
+    parts
+        .audit
+        .note_about(&node, "handover", &actor, details)
+        .await?;
     Ok(Json(parts.move_writer(previous, node).await?))
 }
 

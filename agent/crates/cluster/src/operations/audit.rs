@@ -155,9 +155,24 @@ impl AuditLog {
     /// # Errors
     /// [`RecordError`]; nothing was recorded.
     pub async fn note(&self, action: &str, actor: &Actor, after: Value) -> Result<(), RecordError> {
+        self.note_about(&self.own.to_string(), action, actor, after)
+            .await
+    }
+
+    /// Like [`AuditLog::note`], for an action that concerns `node`.
+    ///
+    /// # Errors
+    /// [`RecordError`]; nothing was recorded.
+    pub async fn note_about(
+        &self,
+        node: &str,
+        action: &str,
+        actor: &Actor,
+        after: Value,
+    ) -> Result<(), RecordError> {
         let entry = AuditEntry {
             action: action.to_owned(),
-            node: self.own.to_string(),
+            node: node.to_owned(),
             order: self.order(actor),
             before: Value::Null,
             after,
