@@ -48,6 +48,9 @@ interface Options {
 
 /** Sends a request to a target below `/v1/`. */
 export async function request(method: string, target: string, { body, headers, timeout = TIMEOUT_MS }: Options = {}) {
+  // A browser resolves these segments, even encoded ones, and would send the request to another route.
+  if (/^[^?]*\/\.\.?([/?]|$)/.test(target))
+    throw new ApiError(0, t('A browser cannot use "." or ".." as a name or key.'));
   const credential = token.value;
   const response = await fetch(`v1/${target}`, {
     method,
@@ -65,6 +68,15 @@ export async function request(method: string, target: string, { body, headers, t
   });
   if (response.ok) return response;
   if (response.status === 401 && credential === token.value) unauthorized.set(true);
+  if (response.status === 412 && headers?.["If-Match"]) {
+    throw new ApiError(
+      412,
+      t("Someone has changed this in the meantime. Cancel to see the current version, and then try again."),
+    );
+  }
+  if (response.status === 412 && headers?.["If-None-Match"]) {
+    throw new ApiError(412, t(target.startsWith("data/") ? "This key already exists." : "This file already exists."));
+  }
   const problem = (await response.json().catch(() => ({}))) as { detail?: string; next?: string };
   throw new ApiError(response.status, problem.detail ?? `HTTP ${response.status}`, problem.next);
 }

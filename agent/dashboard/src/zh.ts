@@ -5,6 +5,7 @@ export const messages = {
   "1 hour": "1 小时",
   "15 minutes": "15 分钟",
   "5 minutes": "5 分钟",
+  'A browser cannot use "." or ".." as a name or key.': "浏览器无法使用“.”或“..”作为名称或键。",
   "A gradual shift moves traffic to a new group in steps, and rolls back if errors or latency rise.":
     "逐步切流会分阶段把流量转到新分组，错误率或响应时间上升时自动回滚。",
   "A failure can stop the site until an operator acts": "再有主机故障，站点可能中断，直到人工介入",
@@ -13,6 +14,7 @@ export const messages = {
   "A group is a label, or node names separated by commas.": "分组可以是一个标签，也可以是以逗号分隔的节点名。",
   "A job runs on one node, on a schedule or all the time:": "任务只在一个节点上运行，可以定时执行或常驻：",
   "A JSON document written on any node is replicated to all of them.": "在任一节点写入的 JSON 文档都会复制到所有节点。",
+  "A key cannot consist of spaces only.": "键不能只包含空格。",
   "A link copies data to another cluster, such as a standby. Create an invitation in the primary:":
     "集群互联可将数据复制到另一个集群，例如备用集群。请先在主集群中创建邀请：",
   "A percentage of nodes": "按节点百分比",
@@ -98,6 +100,7 @@ export const messages = {
   Directory: "目录",
   Discard: "丢弃",
   "Discard draft": "放弃草稿",
+  "Discard your changes?": "要放弃所做的修改吗？",
   Disconnected: "连接已断开",
   Documents: "文档",
   "Done: {0}": "已完成：{0}",
@@ -129,6 +132,7 @@ export const messages = {
   "File name": "文件名",
   Files: "文件数",
   "Filter by name, address or label": "按名称、地址或标签筛选",
+  "Filter by namespace or name": "按命名空间或名称筛选",
   "Filter the latest 500": "在最近 500 条中筛选",
   Findings: "诊断",
   "Fires after": "持续时间",
@@ -207,6 +211,10 @@ export const messages = {
   "No earlier version to roll back to": "没有可回滚的早期版本",
   "No in-sync standby": "没有同步备节点",
   "No node reports a problem": "没有节点报告问题",
+  "Search syntax": "搜索语法",
+  "Search the logs": "搜索日志",
+  "Someone has changed this in the meantime. Cancel to see the current version, and then try again.":
+    "此内容已被他人修改。请取消并查看当前版本，然后重试。",
   Strategy: "负载均衡策略",
   "This node is a witness. Open the dashboard of another node": "本节点是见证节点，请打开其他节点的控制台",
   "No other host is known to be up to date": "没有其他主机确认拥有最新数据",
@@ -267,6 +275,7 @@ export const messages = {
   "Previous: {0}": "上一版本：{0}",
   Problems: "问题",
   Process: "进程",
+  "Plain text": "纯文本",
   Promote: "推进发布",
   Publish: "发布",
   "Publish a file once, and every node gets it, with history and rollback.":
@@ -286,6 +295,7 @@ export const messages = {
   "Remove split": "取消切分",
   Replicas: "副本",
   "replicated by the engine": "引擎原生复制",
+  "Regular expression": "正则表达式",
   "Replication also copies mistakes. To keep backups, add this to the settings of one or more nodes:":
     "误操作也会被复制到所有节点。要保留备份，请在一个或多个节点的配置中添加：",
   "Replication lag": "复制延迟",
@@ -312,7 +322,6 @@ export const messages = {
   Save: "保存",
   Schedule: "计划",
   Schedules: "备份计划",
-  "Search with a regular expression": "用正则表达式搜索",
   "Seconds per step (optional)": "每阶段秒数（可选）",
   "Secret: encrypt at rest and mask": "机密文件：加密存储并隐藏内容",
   "Select a key": "请选择一个键",
@@ -397,12 +406,16 @@ export const messages = {
   "There is no backup yet": "尚无备份",
   "There is no standby to test": "没有可测试的备节点",
   "These changes are published to all nodes.": "以下变更将发布到所有节点。",
+  "This file already exists.": "该文件已存在。",
   "This file is secret": "这是机密文件",
   "This file was edited on two nodes at once. Both versions are in the history; publish the one to keep.":
     "该文件在两个节点上被同时修改。两个版本都在历史中，请发布要保留的版本。",
   "This node is not a member": "该节点不是集群成员",
   "This node cannot reach {0}, so the vote may fail. Only the command line can override it.":
     "本节点无法连接 {0}，投票可能失败。只有命令行才能绕过投票。",
+  "This key already exists.": "该键已存在。",
+  "This node is the writer. It hands that role over to another node, if one is fit to take it.":
+    "该节点是写入节点。如果有其他节点可以接任，它会把写入角色移交给那个节点。",
   "This node takes a backup now, and your browser saves it. The file is not encrypted, so keep it private.":
     "本节点将立即备份，并由浏览器保存。该文件未加密，请妥善保管。",
   "This view failed. Reload the page.": "页面出错，请刷新。",

@@ -33,6 +33,11 @@ def start_with_rejecting_sink(agents, service):
     wait_sink(agents[0], "search", state="active")
 
 
+def refused(ui, label, reason):
+    ui.button(label, ui.dialog).click()
+    expect(ui.dialog.get_by_role("alert")).to_contain_text(reason)
+
+
 def test_the_bundle_is_small_cached_and_self_contained(agents, ui):
     node, responses = start_one(agents), []
     ui.page.on("response", lambda response: responses.append(response))
@@ -200,7 +205,7 @@ def test_markup_stays_text_in_both_languages_themes_and_sizes(agents, serve, ui)
     request(node.api, "/v1/members/n2/drain", {"why": MARKUP}).expect(200)
     ui.open(node, "logs")
     expect(ui.page.get_by_role("log")).to_be_visible()
-    log.write_text(f"ERROR {MARKUP} \x1b[2J \u202e reversed\n")
+    log.write_text(f"ERROR {MARKUP} \x1b[2J \u202e reversed /order/42?ref=a(b\n")
     ui.sees("reversed")
     assert not re.search("[\x1b\u202e]", ui.page.get_by_role("log").inner_text())
 
@@ -235,7 +240,11 @@ def test_markup_stays_text_in_both_languages_themes_and_sizes(agents, serve, ui)
     ui.button("English").click()
     ui.link("Logs").click()
     ui.page.get_by_label("Node").select_option("n2")
+    ui.page.get_by_role("searchbox").fill("/ORDER/42?ref=a(b")
+    expect(ui.page.locator("samp")).to_have_text([re.compile("reversed")])
     ui.page.get_by_role("searchbox").fill("REVERSE[D]")
+    ui.sees("Nothing matches")
+    ui.page.get_by_label("Search syntax").select_option("regex")
     expect(ui.page.locator("samp")).to_have_text([re.compile("reversed")])
 
 
@@ -266,19 +275,60 @@ def test_editing_a_document_keeps_digits_and_concurrent_changes(agents, ui):
     text = ui.dialog.get_by_label("Content").input_value()
     assert text == json.dumps(document, indent=2)
     ui.type(text.replace("guest", "owner"))
+    for _ in range(3):  # A page cannot prevent a repeated Esc.
+        with ui.page.expect_event("dialog") as question:
+            ui.page.once("dialog", lambda dialog: dialog.dismiss())
+            ui.page.keyboard.press("Escape")
+        assert question.value.message == "Discard your changes?"
+        expect(ui.dialog).to_be_visible()
     ui.confirm("Save")
     assert node.get(path).json() == document | {"role": "owner"}
 
     ui.button("Edit").click()
     put(node, path, {"role": "concurrent"})
     ui.sees("concurrent")
-    ui.button("Save").click()
-    expect(ui.dialog.get_by_role("alert")).to_be_visible()
+    refused(ui, "Save", "Someone has changed this")
     ui.inspect("stale-document")
     ui.confirm("Cancel")
+
+    ui.button("New document").click()
+    for key, reason in {
+        "u1": "This key already exists",
+        ".": "cannot use",
+        " ": "spaces only",
+        "..": "cannot use",
+    }.items():
+        ui.dialog.get_by_label("Key").fill(key)
+        refused(ui, "Save", reason)
+    ui.page.once("dialog", lambda dialog: dialog.accept())
+    ui.page.keyboard.press("Escape")
+    expect(ui.dialog).to_be_hidden()
+
+    ui.button("Delete").click()
+    put(node, path, {"role": "unseen"})
+    ui.sees("unseen")
+    refused(ui, "Delete", "Someone has changed this")
+    ui.confirm("Cancel")
+    put(node, "/v1/data/users/%20", {})
     ui.act("Delete")
     node.get(path).expect(404)
+    expect(ui.link('" "')).to_be_visible()
     ui.accept_errors("status of (412|404)")
+
+
+def test_a_running_backup_cannot_be_cancelled(agents, ui):
+    held = []
+    ui.page.route("**/v1/backup", lambda route: held.append(route))
+    ui.open(start_one(agents), "backups")
+    ui.button("Back up").click()
+    ui.button("Back up", ui.dialog).click()
+    expect(ui.button("Cancel")).to_be_disabled()
+    for _ in range(3):
+        ui.page.keyboard.press("Escape")
+        expect(ui.dialog).to_be_visible()
+    with ui.page.expect_download():
+        held[0].continue_()
+    expect(ui.dialog).to_be_hidden()
 
 
 @pytest.mark.soak
@@ -339,6 +389,11 @@ def test_a_file_is_reviewed_released_and_rolled_back(agents, ui):
     ui.sees("aborted")
     ui.inspect("history")
     ui.link("Content").click()
+    ui.button("Delete").click()
+    put(node, FILE, b"workers: 6\n")
+    ui.sees("workers: 6")
+    refused(ui, "Delete", "Someone has changed this")
+    ui.confirm("Cancel")
     ui.act("Delete")
     ui.sees("deleted")
     ui.link("History").click()
@@ -347,10 +402,13 @@ def test_a_file_is_reviewed_released_and_rolled_back(agents, ui):
 
     put(node, "/v1/config/web/.env?secret=true", b"KEY=confidential\n")
     ui.link("All files").click()
+    for text, found in ("App.yaml", "web/app.yaml"), ("web/.e", "web/.env"):
+        ui.page.get_by_role("searchbox").fill(text)
+        expect(ui.row("").get_by_role("link")).to_have_text([found])
     ui.link("web/.env").click()
     ui.button("Reveal").click()
     ui.sees("KEY=confidential")
-    ui.accept_errors("status of (422|404)")
+    ui.accept_errors("status of (422|412|404)")
 
 
 def test_traffic_is_shifted_and_switched(agents, ui):
@@ -403,6 +461,14 @@ def test_conflicts_are_resolved_and_the_writer_is_moved(cluster, ui):
     assert authors(writer) == {"dashboard"}
     ui.open(writer, f"nodes?id={replica.name}")
     expect(ui.card("Database")).to_contain_text(re.compile("ready.*Rolewriter"))
+
+    ui.button("Drain").click()
+    expect(ui.dialog).to_contain_text("This node is the writer")
+    ui.confirm("Drain")
+    ui.menu("database").click()
+    ui.sees(f"Writer{writer.name}")
+    expect(ui.row(replica.name).locator("[data-label=Serving]")).to_have_text("Yes")
+    expect(ui.button("Make writer")).to_have_count(0)
 
 
 def test_the_translated_findings_match_the_agents_sentences():

@@ -49,10 +49,18 @@ export function Opener({ label, needs = "admin", look, disabled, children }: Ope
 export function Dialog({ label, subject, look = "primary", disabled, done = "Done: {0}", run, children }: DialogProps) {
   const dialog = useRef<HTMLDialogElement>(null);
   const heading = useId();
+  const closed = useContext(Closed);
+  const edited = useRef(false);
   const [busy, setBusy] = useState(false);
   const [error, setError] = useState<ApiError>();
   useLayoutEffect(() => dialog.current?.showModal(), []);
   const title = subject ? `${t(label)} · ${visible(subject)}` : t(label);
+  const close = () => dialog.current?.close("intended");
+
+  function escape(event: Event) {
+    event.preventDefault();
+    if (!busy && (!edited.current || confirm(t("Discard your changes?")))) close();
+  }
 
   async function submit(form: HTMLFormElement) {
     if (busy || !run) return;
@@ -60,7 +68,7 @@ export function Dialog({ label, subject, look = "primary", disabled, done = "Don
     toast("");
     try {
       await run(Object.fromEntries([...new FormData(form)].filter(([, value]) => value)) as Values);
-      dialog.current?.close();
+      close();
       toast(t(done, title));
       refresh();
     } catch (error) {
@@ -70,8 +78,15 @@ export function Dialog({ label, subject, look = "primary", disabled, done = "Don
   }
 
   return (
-    <dialog ref={dialog} aria-labelledby={heading} onClose={useContext(Closed)}>
+    <dialog
+      ref={dialog}
+      aria-labelledby={heading}
+      onCancel={escape}
+      // Browsers close a dialog on a repeated Esc even if the page prevents it, so it is opened again.
+      onClose={({ currentTarget }) => (currentTarget.returnValue ? closed?.() : currentTarget.showModal())}
+    >
       <form
+        onInput={() => (edited.current = true)}
         onSubmit={(event) => {
           event.preventDefault();
           void submit(event.currentTarget);
@@ -81,7 +96,8 @@ export function Dialog({ label, subject, look = "primary", disabled, done = "Don
         {children}
         {error && <Failure error={error} />}
         <div class="row">
-          <button type="button" onClick={() => dialog.current?.close()}>
+          {/* A request that was sent cannot be taken back. */}
+          <button type="button" disabled={busy} onClick={close}>
             {t(run ? "Cancel" : "Close")}
           </button>
           {run && (

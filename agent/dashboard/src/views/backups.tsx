@@ -8,6 +8,7 @@ import { Badge, Card, Figure, Snippet, Stat, Tags, Time } from "../ui/basics";
 import { NodeLinks } from "../ui/node-links";
 import { Empty, Loaded, Unreachable } from "../ui/states";
 import { Table } from "../ui/table";
+import { DownloadBackup } from "./app/actions";
 
 interface BackupFile {
   name: string;
@@ -45,23 +46,28 @@ function state(schedule: Schedule) {
 }
 
 export const Backups = ({ cluster }: ClusterProps) => (
-  <Loaded from={useApi<FanOut & { nodes: Schedule[] }>("backups/nodes", fanOutInterval(cluster))}>
-    {(report) => (
-      <>
-        <Unreachable of={report} />
-        {report.nodes.length ? (
-          <Configured schedules={report.nodes} />
-        ) : (
-          <Card>
-            <Empty icon={Archive} title="No scheduled backups">
-              {t("Replication also copies mistakes. To keep backups, add this to the settings of one or more nodes:")}
-              <Snippet text={'[backup]\ndir = "/mnt/backups"'} />
-            </Empty>
-          </Card>
-        )}
-      </>
-    )}
-  </Loaded>
+  <>
+    <div class="row toolbar">
+      <DownloadBackup node={cluster.self} />
+    </div>
+    <Loaded from={useApi<FanOut & { nodes: Schedule[] }>("backups/nodes", fanOutInterval(cluster))}>
+      {(report) => (
+        <>
+          <Unreachable of={report} />
+          {report.nodes.length ? (
+            <Configured schedules={report.nodes} />
+          ) : (
+            <Card>
+              <Empty icon={Archive} title="No scheduled backups">
+                {t("Replication also copies mistakes. To keep backups, add this to the settings of one or more nodes:")}
+                <Snippet text={'[backup]\ndir = "/mnt/backups"'} />
+              </Empty>
+            </Card>
+          )}
+        </>
+      )}
+    </Loaded>
+  </>
 );
 
 function Configured({ schedules }: Props) {

@@ -1,14 +1,15 @@
 // Browses and edits the replicated documents.
 import { Braces } from "lucide";
 import { useState } from "preact/hooks";
-import { ifCurrent, path, query, readText, request } from "../api";
+import { ApiError, ifCurrent, path, query, readText, request } from "../api";
 import { indentJson, visible } from "../format";
 import { t } from "../i18n";
 import { useApi, useResource } from "../resource";
 import { linkHere, route, setParams } from "../router";
 import { Card } from "../ui/basics";
 import { Editor } from "../ui/code";
-import { Action, Dialog, Opener, type Values } from "../ui/dialog";
+import { Delete } from "../ui/delete";
+import { Dialog, Opener, type Values } from "../ui/dialog";
 import { Field, Search } from "../ui/inputs";
 import { Empty, Loaded } from "../ui/states";
 import { Pager } from "../ui/table";
@@ -20,6 +21,9 @@ interface Document {
   text: string;
   version?: string;
 }
+
+/** Other clients can create a key of only spaces, which needs quotes to be seen. */
+const keyTitle = (key: string) => (key.trim() ? key : JSON.stringify(key));
 
 export function Data() {
   const collections = useApi<{ items: { name: string }[] }>("data");
@@ -80,7 +84,7 @@ function Collection({ collection }: { collection: string }) {
               <div class="list">
                 {items.map(({ key }) => (
                   <a key={key} href={linkHere({ collection, key })} aria-current={key === selected}>
-                    {visible(key)}
+                    {visible(keyTitle(key))}
                   </a>
                 ))}
               </div>
@@ -110,23 +114,23 @@ function Viewer({ collection, name }: { collection: string; name: string }) {
     3000,
   );
 
-  async function remove() {
-    await request("DELETE", target, { headers: ifCurrent(document.data?.version) });
-    setParams({ key: null });
-  }
-
   return (
     <Card
-      title={name}
+      title={keyTitle(name)}
       actions={
         document.data && (
           <>
             <Opener label="Edit" needs="write">
               <Edit collection={collection} name={name} {...document.data} />
             </Opener>
-            <Action label="Delete" needs="write" look="danger" subject={name} run={remove}>
+            <Delete
+              subject={keyTitle(name)}
+              target={target}
+              version={document.data.version}
+              onDeleted={() => setParams({ key: null })}
+            >
               <p>{t("The document is deleted on every node.")}</p>
-            </Action>
+            </Delete>
           </>
         )
       }
@@ -141,6 +145,7 @@ function Edit(initial: Document) {
   const [draft, setDraft] = useState(initial);
 
   async function save({ collection = draft.collection ?? "", key = draft.name ?? "" }: Values) {
+    if (!draft.name && !key.trim()) throw new ApiError(0, t("A key cannot consist of spaces only."));
     await request("PUT", path`data/${collection}/${key}`, { body: draft.text, headers: ifCurrent(draft.version) });
     setParams({ collection, key });
   }

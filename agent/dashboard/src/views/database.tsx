@@ -18,6 +18,8 @@ import { WriterStats } from "./writer";
 export function DatabaseView({ cluster }: ClusterProps) {
   const { database, failover } = cluster;
   const role = (id: string) => cluster.nodes.find((node) => node.id === id)?.role;
+  const isWithdrawn = (node: string) =>
+    cluster.nodes.some(({ id, decision }) => id === node && (decision.drain || decision.failed));
   const admin = useRole("admin");
   const replicated = database.mode === "replicated";
   const primary = database.mode === "primary";
@@ -83,6 +85,7 @@ export function DatabaseView({ cluster }: ClusterProps) {
           actions={({ node, state, serving }) =>
             hasWriter &&
             (primary ? canLead(state) : serving) &&
+            !isWithdrawn(node) &&
             node !== database.writer && (
               <Action
                 label="Make writer"

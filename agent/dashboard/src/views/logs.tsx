@@ -30,8 +30,9 @@ interface Page extends FanOut {
 }
 
 export function Logs({ cluster }: ClusterProps) {
-  const { node, grep, level, source, until, paused } = route.value.params;
-  const filter = { all: !node, node, grep: grep && `(?i)${grep}`, level, source, until, limit: LINES_MAX };
+  const { node, grep, syntax, level, source, until, paused } = route.value.params;
+  const pattern = syntax === "regex" ? grep : grep?.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&");
+  const filter = { all: !node, node, grep: pattern && `(?i)${pattern}`, level, source, until, limit: LINES_MAX };
   const following = !paused && !until;
 
   async function load(previous?: Page): Promise<Page> {
@@ -49,7 +50,14 @@ export function Logs({ cluster }: ClusterProps) {
   return (
     <>
       <div class="row toolbar">
-        <Search param="grep" label="Search with a regular expression" />
+        <Search param="grep" label="Search the logs" />
+        <Filter
+          param="syntax"
+          label="Search syntax"
+          all="Plain text"
+          options={["regex"]}
+          name={() => t("Regular expression")}
+        />
         <Filter param="node" label="Node" all="All nodes" options={cluster.agents} />
         <Filter param="level" label="Minimum level" all="All levels" options={["info", "warn", "error"]} name={term} />
         <Filter param="source" label="Source" all="All sources" options={["agent", "app"]} name={term} />

@@ -4,8 +4,9 @@ import type { ClusterNode } from "../cluster";
 import { t } from "../i18n";
 import { Action } from "../ui/dialog";
 import { Field, Reason } from "../ui/inputs";
+import { Notice } from "../ui/states";
 
-export function NodeActions({ node: { id, weight, decision } }: { node: ClusterNode }) {
+export function NodeActions({ node: { id, weight, decision, role } }: { node: ClusterNode }) {
   const member = path`members/${id}`;
   return (
     <>
@@ -34,6 +35,11 @@ export function NodeActions({ node: { id, weight, decision } }: { node: ClusterN
       ) : (
         <Action label="Drain" look="danger" subject={id} run={(values) => post(`${member}/drain`, values)}>
           <p>{t("The node receives no new requests. Requests in flight finish, and replication continues.")}</p>
+          {role === "writer" && (
+            <Notice>
+              {t("This node is the writer. It hands that role over to another node, if one is fit to take it.")}
+            </Notice>
+          )}
           <Reason />
         </Action>
       )}

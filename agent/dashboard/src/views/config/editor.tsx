@@ -9,7 +9,8 @@ import { setParams } from "../../router";
 import { Store, useStore } from "../../store";
 import { Card } from "../../ui/basics";
 import { Editor } from "../../ui/code";
-import { Action, Dialog, Opener, type Values } from "../../ui/dialog";
+import { Delete } from "../../ui/delete";
+import { Dialog, Opener, type Values } from "../../ui/dialog";
 import { Reason } from "../../ui/inputs";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { Changes } from "./changes";
@@ -63,15 +64,9 @@ export function FileEditor({ file, draftId }: FileProps & { draftId: string }) {
         <>
           {draft && <button onClick={() => setDraft()}>{t("Discard draft")}</button>}
           {!draft && version && (
-            <Action
-              label="Delete"
-              needs="write"
-              look="danger"
-              subject={fileTitle(file)}
-              run={() => request("DELETE", fileTarget(file) + query({ by }), { headers: ifCurrent(version) })}
-            >
+            <Delete subject={fileTitle(file)} target={fileTarget(file) + query({ by })} version={version}>
               <p>{t("The history is kept, so you can roll this back.")}</p>
-            </Action>
+            </Delete>
           )}
           <Opener
             label="Review and publish"

@@ -1,18 +1,23 @@
 // The list of shared files.
 import { FileCog } from "lucide";
-import { query } from "../../api";
+import { json, query } from "../../api";
 import { bytes, visible } from "../../format";
 import { t } from "../../i18n";
-import { useApi } from "../../resource";
+import { useResource } from "../../resource";
 import { link, route } from "../../router";
 import { Card, Time } from "../../ui/basics";
 import { useRole } from "../../cluster";
-import { Search } from "../../ui/inputs";
+import { matches, Search } from "../../ui/inputs";
 import { Empty, Loaded } from "../../ui/states";
 import { Pager, Table } from "../../ui/table";
 import { TenantPicker } from "../../ui/tenant";
 import { FileBadges, FileView, NewFile } from "./file";
 import { fileTitle, type SharedFile } from "./model";
+
+interface Page {
+  files: SharedFile[];
+  next: string | null;
+}
 
 export function Configuration() {
   const { namespace, name, create } = route.value.params;
@@ -20,14 +25,21 @@ export function Configuration() {
   return namespace && name ? <FileView key={`${namespace}/${name}`} namespace={namespace} name={name} /> : <Files />;
 }
 
+/** The API cannot search by name, so a search reads every page. */
+async function loadAll(after?: string): Promise<Page> {
+  const { files, next } = await json<Page>("GET", `config${query({ after })}`);
+  return { files: next ? [...files, ...(await loadAll(next)).files] : files, next: null };
+}
+
 function Files() {
-  const { namespace, after } = route.value.params;
-  const page = useApi<{ files: SharedFile[]; next: string | null }>(`config${query({ namespace, after, limit: 100 })}`);
+  const { q, after } = route.value.params;
+  const target = `config${query({ after, limit: 100 })}`;
+  const page = useResource(q ? "all" : target, () => (q ? loadAll() : json<Page>("GET", target)), 3000);
   const writable = useRole("write");
   return (
     <>
       <div class="row toolbar">
-        <Search param="namespace" label="Namespace" />
+        <Search param="q" label="Filter by namespace or name" />
         <TenantPicker />
         {writable && (
           <button class="primary" onClick={() => location.assign(link("config", { create: true }))}>
@@ -38,9 +50,9 @@ function Files() {
       <Card>
         <Loaded from={page}>
           {({ files }) =>
-            files.length || namespace ? (
+            files.length || q ? (
               <Table
-                rows={files}
+                rows={files.filter((file) => matches(fileTitle(file)))}
                 id={fileTitle}
                 empty="Nothing matches"
                 columns={[
