@@ -396,6 +396,9 @@ def test_a_file_is_reviewed_released_and_rolled_back(agents, ui):
     ui.confirm("Cancel")
     ui.act("Delete")
     ui.sees("deleted")
+    ui.link("All files").click()
+    expect(ui.row("web/app.yaml")).to_contain_text("deleted")
+    ui.link("web/app.yaml").click()
     ui.link("History").click()
     ui.act("Roll back", "initial")
     assert node.get(FILE).text == "workers: 1\n"

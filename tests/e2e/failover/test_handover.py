@@ -30,6 +30,7 @@ def test_a_handover_needs_a_vote(engine, directory, topology):
             assert "cannot become the writer" in writer.cli("handover", cut_off.name, code=1)
             assert cut_off.status()["writer"] == writer.name
             assert writer.cli("handover") == f"{other.name} is now the writer\n"
+            assert writer.get("/v1/audit").json()["items"][0]["node"] == other.name
         hosts.wait_redundant()
         assert hosts.roles()[0] is other
 

@@ -59,7 +59,7 @@ async fn list(
         .transpose()?;
     let limit = query.limit.unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
     Ok(Json(
-        spawn_blocking(move || files.list(&prefix, after, limit)).await??,
+        spawn_blocking(move || files.list(&prefix, after, limit, query.deleted)).await??,
     ))
 }
 

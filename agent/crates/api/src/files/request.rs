@@ -33,6 +33,9 @@ pub(super) struct ListQuery {
     pub(super) after: Option<String>,
     /// Files per page, at most 1000.
     pub(super) limit: Option<usize>,
+    /// Also lists the deleted files, which still have their history.
+    #[serde(default)]
+    pub(super) deleted: bool,
 }
 
 #[derive(Deserialize, IntoParams)]

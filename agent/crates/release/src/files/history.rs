@@ -166,15 +166,19 @@ impl History {
 
     /// `None` if no version is in force on any node.
     pub(super) fn status(&self, id: &FileId) -> Option<FileStatus> {
-        let [_, namespace, name] = id.parts().map(str::to_owned);
         self.current().or(self.gray())?;
-        Some(FileStatus {
+        Some(self.status_even_if_deleted(id))
+    }
+
+    pub(super) fn status_even_if_deleted(&self, id: &FileId) -> FileStatus {
+        let [_, namespace, name] = id.parts().map(str::to_owned);
+        FileStatus {
             namespace,
             name,
             current: self.current().cloned(),
             gray: self.gray().cloned(),
             conflict: self.has_conflict(),
-        })
+        }
     }
 
     fn releases(&self) -> impl DoubleEndedIterator<Item = &FileVersion> {

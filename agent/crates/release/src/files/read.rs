@@ -72,12 +72,13 @@ impl Files {
             .ok_or_else(|| FileError::NotFound(id.clone()))
     }
 
-    /// A page of the files whose keys begin with `prefix`.
+    /// A page of the files whose keys begin with `prefix`. A deleted file has no current version.
     pub fn list(
         &self,
         prefix: &str,
         mut after: Option<FileId>,
         limit: usize,
+        with_deleted: bool,
     ) -> Result<FileList, FileError> {
         let mut page = FileList::default();
         while let Some(id) = self.file_after(prefix, after.as_ref())? {
@@ -85,7 +86,11 @@ impl Files {
                 page.next = after.map(|last| last.parts()[1..].join("/"));
                 break;
             }
-            page.files.extend(self.load(&id)?.status(&id));
+            let history = self.load(&id)?;
+            page.files.extend(match with_deleted {
+                true => Some(history.status_even_if_deleted(&id)),
+                false => history.status(&id),
+            });
             after = Some(id);
         }
         Ok(page)

@@ -27,13 +27,13 @@ export function Configuration() {
 
 /** The API cannot search by name, so a search reads every page. */
 async function loadAll(after?: string): Promise<Page> {
-  const { files, next } = await json<Page>("GET", `config${query({ after })}`);
+  const { files, next } = await json<Page>("GET", `config${query({ after, deleted: true })}`);
   return { files: next ? [...files, ...(await loadAll(next)).files] : files, next: null };
 }
 
 function Files() {
   const { q, after } = route.value.params;
-  const target = `config${query({ after, limit: 100 })}`;
+  const target = `config${query({ after, limit: 100, deleted: true })}`;
   const page = useResource(q ? "all" : target, () => (q ? loadAll() : json<Page>("GET", target)), 3000);
   const writable = useRole("write");
   return (
