@@ -15,12 +15,11 @@ use basic_balancer::{
     Admission, Ask, Balancer, Config, Endpoint, EndpointId, FailureKind, Outcome, OverloadConfig,
     Picked, Refusal, Spread, Strategy,
 };
-use basic_membership::Member;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::{SetOnce, watch};
 
-use super::loads::Loads;
+use super::loads::{Candidate, Loads};
 
 /// Most open connections are idle, so their number moves no visitor of ip-hash away before it is this high.
 const CONNECTIONS_OF_OVERLOAD: u64 = 1024;
@@ -32,15 +31,6 @@ pub(super) struct Balancing {
     pub(super) loads: Loads,
     /// They are opened later.
     pub(super) strategies: SetOnce<(Strategies, watch::Receiver<Loaded>)>,
-}
-
-/// A node that may get connections.
-pub(super) struct Candidate {
-    pub(super) member: Member,
-    /// Nothing speaks against it.
-    pub(super) is_fit: bool,
-    pub(super) is_near: bool,
-    pub(super) is_writer: bool,
 }
 
 /// One connection to the chosen node, which counts until this is dropped.

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use basic_balancer::{Arrivals, Entrance, WriterShare, entrance_weights};
+use basic_membership::Member;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::Forwarder;
-use super::balancing::Candidate;
 
 /// Returns a node's [`Load`].
 pub(super) const METHOD: &str = "ports.load.1";
@@ -26,6 +26,15 @@ pub(super) struct Load {
     busy_seconds: Option<f64>,
 }
 
+/// A node that may get connections.
+pub(super) struct Candidate {
+    pub(super) member: Member,
+    /// Nothing speaks against it.
+    pub(super) is_fit: bool,
+    pub(super) is_near: bool,
+    pub(super) is_writer: bool,
+}
+
 pub(super) struct Loads {
     known: Mutex<Known>,
     entered: Notify,
@@ -35,7 +44,7 @@ struct Known {
     own: Arrivals,
     /// By node, this one included.
     reports: BTreeMap<String, (Load, Instant)>,
-    /// See [`super::balancing::Balancing::ramps`].
+    /// The fraction of its weight that each node in slow start has by now.
     ramps: BTreeMap<String, f64>,
     /// It starts anew with another writer.
     writer: (Option<String>, WriterShare),

@@ -14,7 +14,8 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-use super::balancing::{Candidate, Choice};
+use super::balancing::Choice;
+use super::loads::Candidate;
 use super::{BIND_GRACE, CONNECT_TIMEOUT, Client, Forwarder, Local, RETRY_INTERVAL};
 
 /// A node that has lacked a majority for this long during a client's wait lets its own web server respond.
