@@ -129,13 +129,15 @@ class Team:
         return datetime.fromtimestamp(moment, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
     def wait_mirror_backed_up(self):
-        """The backups get a snapshot up to 30 seconds after the standbys."""
+        """A change is published within 20 s, and the backups get it up to 30 s after that."""
         writer = wait_writer(self.hosts, "shop")
+        published = time.monotonic() + 20
 
         def is_stored():
             log = writer.sh("journalctl -u basic-agent -o cat")
             *_, newest = re.findall(r'publishing a snapshot of the mirror snapshot="(\w+)"', log)
-            return f"stored with the backups snapshot={newest}" in log
+            is_last = time.monotonic() > published
+            return is_last and f"stored with the backups snapshot={newest}" in log
 
         wait(is_stored)
 
