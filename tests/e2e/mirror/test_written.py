@@ -89,6 +89,8 @@ def test_a_failover_keeps_the_writes_to_new_places_and_moves_a_new_service(hosts
     first.destroy()
     writer = wait_writer(others, "shop")
     [standby] = set(others) - {writer}
+    # On a slow machine a snapshot has caught them, and their removal would be the lost host's own.
+    writer.sh("rm -f /srv/shop/compiled*.py")
     notes = scribe.notes(writer, "/var/www/book/data/site.db")
     assert (notes[0], notes[-1]) == ("first", "last")
     for host in others:
